@@ -40,7 +40,8 @@ Action = Callable[[], object]
 _quote = json.encoder.encode_basestring_ascii
 AnyHandler = TypeVar("AnyHandler", bound=Handler)
 
-STDIN, STDOUT, STDERR, PIPE = 0, 1, 2, 1 << 16  # bytes in a full pipe
+STDIN, STDOUT, STDERR = 0, 1, 2
+PIPE = 1 << 16  # bytes in a full pipe
 RPC_TIMEOUT = 0.8  # seconds; the client that asked waits at least 1 s, so it can still be told
 
 
@@ -91,7 +92,6 @@ class Node:
     def __init__(self) -> None:
         self.node_id = self._head = ""  # _head: the beginning of each line that is sent
         self.node_ids, self.other_node_ids = list[str](), list[str]()
-        self.drained_at = math.inf  # when main() last had read all input
         self.random = Random()  # the node's source of randomness; a simulation seeds it
         self._stdout = STDOUT
         self._early: deque[Message] | None = deque(maxlen=100_000)  # before init; None after it
@@ -217,8 +217,6 @@ class Node:
         unfinished: list[bytes] = []  # parts of a line that has not ended yet
         with contextlib.suppress(KeyboardInterrupt):
             while chunk := os.read(STDIN, PIPE):
-                if len(chunk) < PIPE:
-                    self.drained_at = self.now()
                 lines, newline, rest = chunk.rpartition(b"\n")
                 if newline:
                     self._turn(self._receive, b"".join([*unfinished, lines]))

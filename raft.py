@@ -187,10 +187,9 @@ class Log:
         """Whether the entry at index >= base has this term."""
         return index <= self.last_index and self[index].term == term
 
-    def append(self, entries: Iterable[Entry]) -> None:
-        for entry in entries:
-            self.entries.append(entry)
-            # In memory, an entry takes a kilobyte more than its operation has bytes.
+    def append(self, *entries: Entry) -> None:
+        self.entries += entries
+        for entry in entries:  # in memory, each takes a kilobyte more than its operation has bytes
             self.ends.append(self.ends[-1] + 1000 + entry.size)
 
     def from_index(self, first: int, last: int | None = None) -> list[Entry]:
@@ -216,7 +215,6 @@ class Log:
 TICK = 0.04  # between two calls of Raft.tick
 FIRST_TIMEOUT = 1.0  # election timeout until a round trip is measured
 MIN_TIMEOUT, MAX_TIMEOUT = 0.3, 10.0  # limits of an election timeout
-MAX_DELAY = 0.1  # of input; a node that is further behind refuses requests, to serve its followers
 PATIENCE = 0.9  # a node works on a request for this time; its client waits at least 1 s
 
 # Times in election timeouts
@@ -227,6 +225,7 @@ LEASE = 0.9  # length of a lease; less than 1, for clocks differ in speed
 ROUND_TRIPS = 3.0  # round trips in an election timeout; one for a vote includes a write to a disk
 MESSAGE_SIZE = 1_000_000  # bytes of memory; a message ends with the entry that reaches this size
 LOG_SIZE = 10_000_000  # bytes of applied entries that stay in the log, for slow followers
+MAX_BACKLOG = 1_000  # requests that wait; behind more, the answers of followers would come too late
 MAX_SIZE = 100_000  # bytes of a request; heartbeats wait behind it
 MAX_NESTING = 100  # levels of lists and objects in a request; Python's json ends near 1,000
 
@@ -290,6 +289,7 @@ class Raft(Server):
         # Requests that clients sent to this node in the last PATIENCE seconds
         self.new_requests: list[Request] = []  # not forwarded yet
         self.forwarded_requests: list[Request] = []  # each new leader gets them again
+        self.backlog = 0  # number of requests that wait at the leader, as it last said
 
         for type in ("request_vote", "request_vote_res", "append_entries", "append_entries_res",
                      "install_snapshot", "forward"):  # fmt: skip
@@ -333,10 +333,10 @@ class Raft(Server):
         self.advance_state_machine()
         if self.role == "leader":
             self.serve_reads()
+            self.backlog = self.log.last_index - self.commit_index + len(self.waiting_reads)
             self.replicate_log()
 
     def tick(self) -> None:
-        """Does the work that depends on time."""
         self.check_election_deadline()
         self.give_up_requests()
         self.compact()
@@ -388,7 +388,7 @@ class Raft(Server):
         self.waiting_reads.clear()
         self.round_trip = self.timeout / ROUND_TRIPS
         # A no-op: once it is committed, so are all older entries (sections 5.4.2, 8).
-        self.log.append([Entry(self.term, "", {})])
+        self.log.append(Entry(self.term, "", {}))
         self.role, self.leader = "leader", self.node.node_id
         self.say("leader")
         self.reset_election_deadline()
@@ -451,8 +451,8 @@ class Raft(Server):
 
     def client_req(self, msg: Message) -> None:
         """Takes a client's request. The leader will answer it."""
-        body, now = msg["body"], self.node.now()
-        if now - self.node.drained_at > MAX_DELAY:
+        body = msg["body"]
+        if self.backlog + len(self.new_requests) >= MAX_BACKLOG:
             raise RPCError.temporarily_unavailable("there are too many requests")
         if "msg_id" not in body:
             raise RPCError.malformed_request("a request needs a msg_id")
@@ -461,10 +461,9 @@ class Raft(Server):
         if size > MAX_SIZE or (size > 5 * MAX_NESTING and is_deeper_than(body, MAX_NESTING)):
             text = f"it takes over {MAX_SIZE:,} bytes, or has lists nested over {MAX_NESTING} deep"
             raise RPCError.malformed_request(text)
-        self.new_requests.append(Request(now, msg["src"], body, size))
+        self.new_requests.append(Request(self.node.now(), msg["src"], body, size))
 
     def forward_new_requests(self) -> None:
-        """Sends new requests to the leader, if there is one."""
         if self.leader and self.new_requests:
             self.send_requests(self.new_requests)
             self.forwarded_requests += self.new_requests
@@ -483,8 +482,11 @@ class Raft(Server):
 
     def propose(self, requests: list[Request]) -> None:
         """As the leader, appends operations to the log. Reads wait for `serve_reads` instead."""
-        self.waiting_reads.extend(r for r in requests if r.op["type"] == "read")
-        self.log.append(Entry(self.term, *r[1:]) for r in requests if r.op["type"] != "read")
+        for request in requests:
+            if request.op["type"] == "read":
+                self.waiting_reads.append(request)
+            else:
+                self.log.append(Entry(self.term, request.client, request.op, request.size))
 
     def answer_client(self, client: str, op: Body, res: Body) -> None:
         self.node.send(client, {**res, "in_reply_to": op["msg_id"]})
@@ -502,7 +504,7 @@ class Raft(Server):
 
     def replicate_log(self) -> None:
         """Sends new entries, or a heartbeat. The next message repeats them if unconfirmed."""
-        now, receivers = self.node.now(), defaultdict[tuple[int, int], list[str]](list)
+        now, receivers = self.node.now(), defaultdict(list)
         for node_id, follower in self.followers.items():
             previous = max(follower.next_index - 1, self.log.base)
             last = self.log.index_after(previous, MESSAGE_SIZE)
@@ -518,18 +520,19 @@ class Raft(Server):
                 "type": "append_entries", "term": self.term, "sent": now, "timeout": self.timeout,
                 "prev_log_index": previous, "prev_log_term": self.log[previous].term,
                 "entries": self.log.from_index(previous + 1, last),
-                "leader_commit": self.commit_index,
+                "leader_commit": self.commit_index, "backlog": self.backlog,
             }, node_ids)  # fmt: skip
 
     def append_entries(
         self, src: str, term: int, prev_log_index: int, prev_log_term: int, entries: list[Any],
-        leader_commit: int, sent: float, timeout: float,
+        leader_commit: int, sent: float, timeout: float, backlog: int,
     ) -> None:  # fmt: skip
         """The leader sends the entries after prev_log_index. A heartbeat has none."""
         if self.accept_leader(src, term, timeout) and (
             prev_log_index <= self.commit_index  # committed, so the leader has it (5.4.3)
             or self.log.has(prev_log_index, prev_log_term)
         ):
+            self.backlog = backlog
             match_index = prev_log_index + len(entries)
             self.merge_entries(prev_log_index + 1, entries)
             self.commit_index = max(self.commit_index, min(leader_commit, match_index))
@@ -558,7 +561,7 @@ class Raft(Server):
         for index, (term, *_) in enumerate(entries, first):
             if index > self.commit_index and not self.log.has(index, term):
                 self.log.truncate(index - 1)
-                self.log.append(Entry(*entry) for entry in entries[index - first :])
+                self.log.append(*[Entry(*entry) for entry in entries[index - first :]])
                 break
 
     def answer_leader(self, src: str, term: int, success: bool, index: int, sent: float) -> None:
@@ -622,7 +625,7 @@ class Raft(Server):
     #
     # 1. A node that hears its leader promises to vote for nobody for one election timeout, not even
     #    for itself (`accept_leader`), and also if it restarts (`init`).
-    # 2. A majority has answered messages that left at `followed_until` or later. So its promises
+    # 2. A majority has answered messages that left at `confirmed_at()` or later. So its promises
     #    last one election timeout from then on. The lease is shorter, and the leader itself votes
     #    for nobody before it ends.
     # 3. A later leader needs the votes of a majority, and any two majorities share a node.
@@ -728,7 +731,7 @@ class Storage:
                 index, term, snapshot = state.get("snapshot", (0, 0, ([], [])))
                 log = Log(index, term)
                 rows = self.db.execute("SELECT value FROM entry WHERE at > ? ORDER BY at", (index,))
-                log.append([Entry(*json.loads(value)) for (value,) in rows])
+                log.append(*(Entry(*json.loads(value)) for (value,) in rows))
             except (sqlite3.Error, TypeError, ValueError):
                 raise ValueError("it is damaged") from None
             made_for = [FORMAT, node_id, node_ids]

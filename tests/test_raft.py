@@ -111,7 +111,7 @@ class Single(Cluster):
             "request_vote_res": {"pre": False, "granted": True},
             "append_entries": {
                 "prev_log_index": 0, "prev_log_term": 0, "entries": [], "leader_commit": 0,
-                "timeout": 0.3,
+                "timeout": 0.3, "backlog": 0,
             },
             "append_entries_res": {
                 "leader_term": self.raft.term, "success": True, "match_index": 0,
@@ -148,7 +148,7 @@ def with_logs(term: int, *logs: list[int]) -> Cluster:
     cluster.mail.clear()
     for raft, log in zip(cluster.rafts.values(), logs, strict=True):
         raft.term = term
-        raft.log.append(entries(*log))
+        raft.log.append(*entries(*log))
     cluster.rafts["n0"].election_deadline = 0
     return cluster
 
@@ -731,6 +731,45 @@ def test_8_a_malformed_transaction_is_refused_as_a_whole(txn: Any) -> None:
 def test_8_a_request_that_cannot_be_done_is_refused(wrong: Body, why: str) -> None:
     answer = Cluster().ask("n0", wrong)
     assert answer["code"] == 12 and answer["text"].startswith(why)
+
+
+# Overload
+
+
+@pytest.fixture
+def small_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raft.MAX_BACKLOG", 3)
+
+
+@pytest.mark.usefixtures("small_backlog")
+@pytest.mark.parametrize("body", [write(7), READ], ids=["writes", "reads"])
+def test_a_leader_refuses_requests_while_many_wait_and_tells_its_followers(body: Body) -> None:
+    node = Single()
+    node.elect("n1")  # its no-op waits, too
+    answers = [node.answer(node.request("n0", body)) for _ in range(3)]
+    assert [answer and answer["code"] for answer in answers] == [None, None, 11]
+    node.advance(0.2)
+    assert node.messages_to("n1")[-1]["backlog"] == 3
+    node.hear("n1", "append_entries_res", match_index=node.raft.log.last_index)
+    assert node.raft.backlog == 0
+
+
+@pytest.mark.usefixtures("small_backlog")
+def test_a_follower_refuses_requests_while_many_wait_at_its_leader() -> None:
+    node = Single("n1")
+    node.hear("n0", "append_entries", term=1, backlog=3)
+    assert node.call("n1", write(7))["code"] == 11
+    node.hear("n0", "append_entries", backlog=2)
+    node.request("n1", write(8))
+    forwards = [body for body in node.messages_to("n0") if body["type"] == "forward"]
+    assert [op["value"] for body in forwards for _, op, _ in body["requests"]] == [8]
+
+
+@pytest.mark.usefixtures("small_backlog")
+def test_only_few_requests_wait_for_a_leader_so_that_they_do_not_overload_it() -> None:
+    node = Single("n1")
+    answers = [node.answer(node.request("n1", write(7))) for _ in range(4)]
+    assert [answer and answer["code"] for answer in answers] == [None, None, None, 11]
 
 
 # Leaders without a majority, and leases (thesis 6.2 and 6.4)

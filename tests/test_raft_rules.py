@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from simulated import simulate
 from terminal import ROOT
-from workbench.explain.raft import FORMS, broken_rules, rules
+from workbench.explain.raft import FORMS, broken_rules, messages, rules
 from workbench.files.edn import Keyword
 from workbench.files.history import Op
 from workbench.files.journal import Journal, Sent
@@ -168,6 +169,15 @@ def test_a_raft_with_other_messages_is_not_judged(name: str) -> None:
             others = [(src, dest, change(body) if body.get("type") == only else body)
                       for src, dest, body in said]  # fmt: skip
             assert others == said or found(*others) == ""
+
+
+@pytest.mark.parametrize("program", ["raft.py", "tests/nodes/tutorial.py"])
+def test_the_messages_and_entries_of_our_own_rafts_are_read(program: str, tmp_path: Path) -> None:
+    """Else a change of their fields would silence the rules, and the soak would see less."""
+    run = simulate(tmp_path, ROOT / program, "-w lin-kv --node-count 3 --time-limit 6")
+    appends = [message for message in messages(run) if message.kind == "append_entries"]
+    assert any(append.body["entries"] for append in appends)
+    assert all(len(append.log) == 1 + len(append.body["entries"]) for append in appends)
 
 
 def test_an_excerpt_of_a_message_says_nothing() -> None:

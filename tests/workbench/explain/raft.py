@@ -34,7 +34,8 @@ FORMS = {
     "request_vote_res": ({"vote_granted"}, {"granted", "pre", "sent"}),
     "append_entries": (
         {"leader_id", "prev_log_index", "prev_log_term", "entries", "leader_commit"},
-        {"prev_log_index", "prev_log_term", "entries", "leader_commit", "sent", "timeout"},
+        {"prev_log_index", "prev_log_term", "entries", "leader_commit", "sent", "timeout",
+         "backlog"},
     ),
     "append_entries_res": ({"success"},),  # and others, such as match_index
 }
@@ -133,8 +134,8 @@ def messages(record: Record) -> Iterator[Message]:
 
 
 def term_of(entry: Any) -> Any:
-    """The term of an entry: its field, or the first of the three elements in raft.py."""
-    if isinstance(entry, list) and [*map(type, entry)] == [int, str, dict]:
+    """The term of an entry: its field, or the first of the four elements in raft.py."""
+    if isinstance(entry, list) and [*map(type, entry)] == [int, str, dict, int]:
         return entry[0]
     return entry.get("term") if isinstance(entry, dict) else None
 
