@@ -14,7 +14,7 @@ then calls `Raft.end_turn`, and only then sends its own messages.
 Limits:
 - The set of nodes is fixed. A killed node needs a --data-dir, or it has forgotten its vote and log.
 - A request may take 100 kB of memory. A client must wait for the reply before it sends the next
-  one, and must send none twice. Else one may have no effect, no answer, or a wrong answer.
+  one, and must send none twice. Otherwise a request may get no answer, or a wrong one.
 - Each test needs a new --data-dir. Its clients have the names of the last test's clients, so their
   requests look like old ones: they have no effect, and no answer.
 - A snapshot of a million keys stops its node for half a second, so a leader may be replaced. With
@@ -60,11 +60,11 @@ class Map:
                 else:
                     return self, RPCError.key_does_not_exist("not found").to_json()
             case "write":
-                return self.changed({k: op["value"]}), {"type": "write_ok"}
+                return self.merge({k: op["value"]}), {"type": "write_ok"}
             case "cas":
                 if k in self.map:
                     if self.map[k] == op["from"]:
-                        return self.changed({k: op["to"]}), {"type": "cas_ok"}
+                        return self.merge({k: op["to"]}), {"type": "cas_ok"}
                     else:
                         text = f"expected {op['from']!s:.100}, but had {self.map[k]!s:.100}"
                         return self, RPCError.precondition_failed(text).to_json()
@@ -72,7 +72,7 @@ class Map:
                     return self, RPCError.key_does_not_exist("not found").to_json()
         raise RPCError.not_supported(f"no such operation: {op['type']}")
 
-    def changed(self, changes: dict[Any, Any]) -> Map:
+    def merge(self, changes: dict[Any, Any]) -> Map:
         """The map after these changes."""
         return Map(self.map | changes)
 
@@ -112,7 +112,7 @@ class MutableMap(Map):
     It also does transactions: lists of ["r", key, null], ["w", key, value], ["append", key, value].
     """
 
-    def changed(self, changes: dict[Any, Any]) -> Map:
+    def merge(self, changes: dict[Any, Any]) -> Map:
         self.map.update(changes)
         return self
 
@@ -134,11 +134,11 @@ class MutableMap(Map):
                 case _:
                     raise RPCError.malformed_request(f"{f!r:.50} is not r, w or append")
             done.append([f, k, v])
-        return self.changed(changes), {"type": "txn_ok", "txn": done}
+        return self.merge(changes), {"type": "txn_ok", "txn": done}
 
 
 class Request(NamedTuple):
-    """A client's request, and the time when it came to this node. The rest goes into its Entry."""
+    """A client's operation, and the time when it came to this node."""
 
     came: float
     client: str
@@ -169,7 +169,7 @@ class Log:
     def __init__(self, base: int = 0, term: int = 0) -> None:
         self.base = base  # index of the last discarded entry (section 7)
         self.entries = [Entry(term, "", {})]  # [0] is the entry at `base`; only its term counts
-        self.ends = [0]  # running total of the entries' sizes in bytes; only differences count
+        self.ends = [0]  # running total of the entries' memory in bytes; only differences count
         self.saved_index = base  # up to this index the disk has the same entries
 
     @property
@@ -196,9 +196,9 @@ class Log:
         """The entries from index `first` on, or from `first` to `last`."""
         return self.entries[first - self.base : None if last is None else last - self.base + 1]
 
-    def index_after(self, index: int, size: int) -> int:
-        """The first index at least `size` bytes on or, if negative, at most so many bytes back."""
-        end = self.ends[index - self.base] + size
+    def index_at_offset(self, index: int, offset: int) -> int:
+        """The index about `offset` bytes after `index`. A negative offset goes back."""
+        end = self.ends[index - self.base] + offset
         return min(self.base + bisect_left(self.ends, end), self.last_index)
 
     def truncate(self, last_index: int) -> None:
@@ -215,17 +215,17 @@ class Log:
 TICK = 0.04  # between two calls of Raft.tick
 FIRST_TIMEOUT = 1.0  # election timeout until a round trip is measured
 MIN_TIMEOUT, MAX_TIMEOUT = 0.3, 10.0  # limits of an election timeout
-PATIENCE = 0.9  # a node works on a request for this time; its client waits at least 1 s
+REQUEST_TIMEOUT = 0.9  # a node works on a request for this time; its client waits at least 1 s
 
-# Times in election timeouts
+# Times in election timeouts. The timeout is not fixed: it follows the speed of the network.
 HEARTBEAT = 1 / 3  # between two messages to a follower if there are no new entries
-PAUSE = 1 / 40  # between two messages with new entries, while the first one is unanswered
+PAUSE = 1 / 40  # least gap before more entries go to a follower that has not answered
 LEASE = 0.9  # length of a lease; less than 1, for clocks differ in speed
 
 ROUND_TRIPS = 3.0  # round trips in an election timeout; one for a vote includes a write to a disk
 MESSAGE_SIZE = 1_000_000  # bytes of memory; a message ends with the entry that reaches this size
 LOG_SIZE = 10_000_000  # bytes of applied entries that stay in the log, for slow followers
-MAX_BACKLOG = 1_000  # requests that wait; behind more, the answers of followers would come too late
+MAX_BACKLOG = 1_000  # requests that may wait; more would delay the answers of followers too long
 MAX_SIZE = 100_000  # bytes of a request; heartbeats wait behind it
 MAX_NESTING = 100  # levels of lists and objects in a request; Python's json ends near 1,000
 
@@ -268,7 +268,7 @@ class Raft(Server):
         self.term = 0
         self.voted_for: str | None = None
         self.log = Log()
-        self.timeout = FIRST_TIMEOUT  # of elections, and of promises to a leader: see "Leases"
+        self.timeout = FIRST_TIMEOUT  # election timeout in seconds; a promise lasts as long
 
         # Volatile state on all servers
         self.role = "follower"  # or "pre-candidate", "candidate", "leader"
@@ -276,7 +276,7 @@ class Raft(Server):
         self.commit_index = self.last_applied = 0
         self.sessions: dict[str, float] = {}  # msg_id of each client's last operation
         self.election_deadline = math.inf  # without a leader, this node campaigns at this time
-        self.promised_until = -math.inf  # it votes for nobody before this time: see "Leases"
+        self.promised_until = -math.inf  # its promise to a leader: to vote for nobody until then
 
         # Volatile state on candidates
         self.votes: set[str] = set()  # the nodes that have granted theirs
@@ -286,7 +286,7 @@ class Raft(Server):
         self.round_trip = 0.0  # smoothed time until a majority has answered a message
         self.waiting_reads: deque[Request] = deque()
 
-        # Requests that clients sent to this node in the last PATIENCE seconds
+        # Requests that clients sent to this node in the last REQUEST_TIMEOUT seconds
         self.new_requests: list[Request] = []  # not forwarded yet
         self.forwarded_requests: list[Request] = []  # each new leader gets them again
         self.backlog = 0  # number of requests that wait at the leader, as it last said
@@ -347,11 +347,11 @@ class Raft(Server):
     # Elections (section 5.2)
 
     def reset_election_deadline(self) -> None:
-        """Random, so that votes are seldom split. At least one timeout, as Leases need it."""
+        """Draws a deadline at least one timeout away: at random, so that votes are seldom split."""
         self.election_deadline = self.node.now() + self.timeout * self.node.random.uniform(1, 2)
 
     def check_election_deadline(self) -> None:
-        """Stands for election at the deadline. A leader moves it on while a majority answers."""
+        """Stands for election at the deadline. A leader postpones it while a majority answers."""
         if self.role == "leader" and self.node.now() < self.confirmed_at() + self.timeout:
             self.reset_election_deadline()
         elif self.node.now() >= self.election_deadline:
@@ -430,7 +430,7 @@ class Raft(Server):
 
     def request_vote_res(self, src: str, term: int, pre: bool, granted: bool, sent: float) -> None:
         self.maybe_step_down(term)
-        # Later votes do not count: this node may have been suspended since it asked.
+        # Votes after the deadline do not count: this node may have been suspended since it asked.
         if self.role in ("pre-candidate", "candidate") and self.node.now() < self.election_deadline:
             now, old = self.node.now(), self.timeout
             self.timeout = min(max(MIN_TIMEOUT, ROUND_TRIPS * (now - sent)), MAX_TIMEOUT)
@@ -457,7 +457,7 @@ class Raft(Server):
         if "msg_id" not in body:
             raise RPCError.malformed_request("a request needs a msg_id")
         size = len(marshal.dumps(body))
-        # A short request, where each level takes five bytes, cannot be nested so deeply.
+        # Each level of nesting takes five bytes, so a short request needs no check of its depth.
         if size > MAX_SIZE or (size > 5 * MAX_NESTING and is_deeper_than(body, MAX_NESTING)):
             text = f"it takes over {MAX_SIZE:,} bytes, or has lists nested over {MAX_NESTING} deep"
             raise RPCError.malformed_request(text)
@@ -477,7 +477,7 @@ class Raft(Server):
             self.node.send(self.leader, {"type": "forward", "requests": [r[1:] for r in requests]})
 
     def forward(self, src: str, requests: list[Any]) -> None:
-        """Another node takes this one for the leader, and sends it its clients' requests."""
+        """Another node sends its clients' requests. If this one is no leader, it passes them on."""
         self.send_requests([Request(self.node.now(), *request) for request in requests])
 
     def propose(self, requests: list[Request]) -> None:
@@ -493,7 +493,7 @@ class Raft(Server):
 
     def give_up_requests(self) -> None:
         """Fails old requests that were never forwarded. The others may still take effect."""
-        before = (self.node.now() - PATIENCE,)  # compares with a Request, which begins with `came`
+        before = (self.node.now() - REQUEST_TIMEOUT,)  # as a Request begins with its time
         old = bisect_left(self.new_requests, before)
         for _, client, op, _ in self.new_requests[:old]:
             self.answer_client(client, op, RPCError.temporarily_unavailable("no leader").to_json())
@@ -503,17 +503,17 @@ class Raft(Server):
     # Replication (section 5.3)
 
     def replicate_log(self) -> None:
-        """Sends new entries, or a heartbeat. The next message repeats them if unconfirmed."""
+        """Sends new entries, or a heartbeat. An unconfirmed entry is repeated once."""
         now, receivers = self.node.now(), defaultdict(list)
         for node_id, follower in self.followers.items():
             previous = max(follower.next_index - 1, self.log.base)
-            last = self.log.index_after(previous, MESSAGE_SIZE)
-            pause = PAUSE if follower.sent_at > follower.followed_at else 0
+            last = self.log.index_at_offset(previous, MESSAGE_SIZE)
+            pause = PAUSE if follower.sent_at > follower.followed_at else 0  # 0: it has answered
             if last < follower.unsent_index:
                 pause = HEARTBEAT  # the message would have no unsent entry
             if now >= follower.sent_at + pause * self.timeout:
-                follower.next_index, follower.unsent_index = follower.unsent_index, last + 1
-                follower.sent_at = now
+                follower.next_index = follower.unsent_index  # the next message repeats the new ones
+                follower.unsent_index, follower.sent_at = last + 1, now
                 receivers[previous, last].append(node_id)
         for (previous, last), node_ids in receivers.items():  # most followers get the same message
             self.node.broadcast({
@@ -527,7 +527,7 @@ class Raft(Server):
         self, src: str, term: int, prev_log_index: int, prev_log_term: int, entries: list[Any],
         leader_commit: int, sent: float, timeout: float, backlog: int,
     ) -> None:  # fmt: skip
-        """The leader sends the entries after prev_log_index. A heartbeat has none."""
+        """The leader sends the entries after prev_log_index; in a heartbeat perhaps none."""
         if self.accept_leader(src, term, timeout) and (
             prev_log_index <= self.commit_index  # committed, so the leader has it (5.4.3)
             or self.log.has(prev_log_index, prev_log_term)
@@ -581,9 +581,9 @@ class Raft(Server):
         follower = self.followers[src]
         follower.followed_at = max(follower.followed_at, sent)
         follower.match_index = max(follower.match_index, match_index)
-        if sent == self.confirmed_at():
+        if sent == self.confirmed_at():  # with this answer, a majority has answered the message
             self.round_trip += (self.node.now() - sent - self.round_trip) / 8
-            # It never grows: the lease would outlast the promises, which followers made before.
+            # The timeout only shrinks: with a longer one, the lease would outlast earlier promises.
             if self.timeout > 2 * max(MIN_TIMEOUT, ROUND_TRIPS * self.round_trip):
                 self.timeout /= 2
         if success:
@@ -609,7 +609,7 @@ class Raft(Server):
         """Applies committed entries. The leader answers the clients, whichever node they asked.
 
         An operation may be in the log twice, but takes effect once (section 8). A client's msg_ids
-        increase, so an operation is over if `sessions` has this msg_id or a later one.
+        increase, so an operation is skipped if `sessions` has its msg_id or a later one.
         """
         for _, client, op, _ in self.log.from_index(self.last_applied + 1, self.commit_index):
             if op and op["msg_id"] > self.sessions.get(client, -math.inf):  # {} is a no-op
@@ -657,12 +657,12 @@ class Raft(Server):
     def compact(self) -> None:
         """Discards old applied entries if the log is large. A disk first gets a snapshot."""
         index, log = self.last_applied, self.log
-        # A large snapshot takes long, so it has to replace as many bytes of the log.
+        # Snapshots are costly, so the log must also have grown by the size of the last one.
         size = self.storage.snapshot_size if self.storage else 0
-        if log.index_after(index, -2 * LOG_SIZE - size) > log.base:
+        if log.index_at_offset(index, -2 * LOG_SIZE - size) > log.base:
             if self.storage:
                 self.storage.save_snapshot(log, index, self.snapshot())
-            log.discard_through(log.index_after(index, -LOG_SIZE))
+            log.discard_through(log.index_at_offset(index, -LOG_SIZE))
 
     def snapshot(self) -> Any:
         """The state as JSON: the items of the map and the sessions."""
