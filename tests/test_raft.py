@@ -212,6 +212,13 @@ def test_5_2_a_server_that_has_voted_does_not_campaign_for_an_election_timeout()
     assert node.raft.role == "follower"
 
 
+def test_5_2_a_server_that_refuses_a_candidate_still_has_its_vote() -> None:
+    node = Single("n1")
+    node.raft.log.append(*entries(1))
+    assert not node.hear("n2", "request_vote", term=2)["granted"]
+    assert node.hear("n0", "request_vote", term=2, last_log_index=1, last_log_term=1)["granted"]
+
+
 def test_5_2_a_candidate_asks_again_as_messages_may_be_lost() -> None:
     node = Single()
     node.advance(0.5)  # an election timeout is longer
@@ -364,6 +371,22 @@ def test_5_3_two_messages_have_each_entry_and_further_ones_none() -> None:
     node.advance(1)
     sent = [entry for body in node.messages_to("n1") for entry in body.get("entries", ())]
     assert max(sent.count(entry) for entry in sent) == 2 and len(sent) > 30
+
+
+def test_5_3_a_new_leader_begins_after_its_last_old_entry() -> None:
+    node = Single()
+    node.elect("n1")
+    node.advance(0.15)
+    appends = [body for body in node.messages_to("n1") if "entries" in body]
+    assert [(body["prev_log_index"], len(body["entries"])) for body in appends] == [(0, 1)] * 2
+
+
+def test_5_3_a_confirmed_entry_is_not_sent_again() -> None:
+    node = Single()
+    node.elect("n1")
+    node.hear("n1", "append_entries_res", match_index=1)
+    node.request("n0", write(7))
+    assert node.messages_to("n1")[-1]["prev_log_index"] == 1
 
 
 def test_5_3_a_follower_far_away_gets_all_entries() -> None:

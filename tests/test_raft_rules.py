@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 from simulated import simulate
 from terminal import ROOT
-from workbench.explain.raft import FORMS, broken_rules, messages, rules
+from workbench.explain.raft import broken_rules, traffic
 from workbench.files.edn import Keyword
 from workbench.files.history import Op
 from workbench.files.journal import Journal, Sent
@@ -63,7 +62,7 @@ ALL = [vote("n9", "n8", 0), append("n8", 0), ack("n9", "n8", 0)]
 
 def found(*said: Said) -> str:
     """The sentence on these messages; "" if they break no rule."""
-    return "\n".join(map(str, broken_rules(recorded(*said))))
+    return "\n".join(str(rule) for rule in broken_rules(recorded(*said)) if rule.severity != "note")
 
 
 def recorded(*said: Said) -> Record:
@@ -93,6 +92,8 @@ NEXT = [ask("n0", 2, (1, 2)), vote("n2", "n0", 2), append("n0", 2, (1, 2), (2,))
 CLIENT: Said = "c9", "n1", WRITE
 READING: Said = "c8", "n1", {"type": "read", "key": 1, "msg_id": 6}
 READ_OK: Said = "n1", "c8", {"type": "read_ok", "value": 2, "in_reply_to": 6}
+REFUSED = [append("n1", 1, (1, 2), (1,)), ack("n2", "n1", 1, success=False)]
+TO_OTHERS = [append("n1", 1, entries=(1, 1), dest="n0")] * 12
 
 BROKEN = {
     "n2 voted twice in term 1, for n1 and for n0\n": [
@@ -143,6 +144,13 @@ BROKEN = {
         *BEGIN, *NEXT, ("c9", "n0", WRITE), ack("n2", "n0", 2), answer("n0", "write_ok"),
         READING, READ_OK,
     ],
+    "n1 tried 10 times to send what comes after entry 2, and n2 refused it each time\n": [
+        *BEGIN[:2], *REFUSED * 10,
+    ],
+    "n1 sent n2 prev_log_index -1, but the logs begin at 0\n": [*BEGIN, append("n1", 1, (1, -1))],
+    "n1 led term 1, but sent n2 nothing for 0.0 s, while it sent others 12 messages; then n2": [
+        *BEGIN, *TO_OTHERS, ask("n2", 2, (1, 2), "n1"),
+    ],
 }  # fmt: skip
 
 
@@ -151,31 +159,30 @@ def test_a_broken_rule_is_told(sentence: str) -> None:
     assert found(*BROKEN[sentence]).startswith(sentence)
 
 
-Change = Callable[[dict[str, Any]], dict[str, Any]]
-FOREIGN: dict[str, tuple[str, Change]] = {
-    "another name": ("", lambda body: body | {"type": "other"}),
-    "groups of nodes": ("", lambda body: body | {"group": 7}),
-    "pre-votes": ("request_vote", lambda body: body | {"is_pre_vote": True}),
-    "messages that are passed on": ("append_entries", lambda body: body | {"leader_id": "n7"}),
-    "no previous entry": ("append_entries", lambda body: body | {"prev_log_term": None}),
+FOREIGN: dict[str, tuple[str, dict[str, Any]]] = {  # a type of message, and its other fields
+    "the tutorial's append_entries has no field group": ("append_entries", {"group": 7}),
+    "the tutorial's request_vote has no field is_pre": ("request_vote", {"is_pre": True}),
+    "append_entries names another node than its sender": ("append_entries", {"leader_id": "n7"}),
+    "the prev_log_term of append_entries is no integer": ("append_entries", {"prev_log_term": ""}),
+    "the entries of append_entries are no list": ("append_entries", {"entries": 7}),
+    "the tutorial has no message pre_vote": ("request_vote", {"type": "pre_vote"}),
 }
 
 
-@pytest.mark.parametrize("name", FOREIGN)
-def test_a_raft_with_other_messages_is_not_judged(name: str) -> None:
-    type, change = FOREIGN[name]
-    for said in BROKEN.values():
-        for only in {type} if type else FORMS.keys() - {"append_entries_res"}:
-            others = [(src, dest, change(body) if body.get("type") == only else body)
-                      for src, dest, body in said]  # fmt: skip
-            assert others == said or found(*others) == ""
+@pytest.mark.parametrize("why", FOREIGN)
+def test_a_raft_with_other_messages_is_told_once_that_it_is_not_judged(why: str) -> None:
+    type, fields = FOREIGN[why]
+    said = [*BEGIN, append("n0", 1)]  # two nodes lead term 1
+    said = [(src, to, body | fields if body["type"] == type else body) for src, to, body in said]
+    (note,) = broken_rules(recorded(*said, ask("n7", 0, dest="n6")))
+    assert (note.severity, note.text) == ("note", f"Raft's rules were not judged: {why}.")
 
 
 @pytest.mark.parametrize("program", ["raft.py", "tests/nodes/tutorial.py"])
 def test_the_messages_and_entries_of_our_own_rafts_are_read(program: str, tmp_path: Path) -> None:
     """Else a change of their fields would silence the rules, and the soak would see less."""
     run = simulate(tmp_path, ROOT / program, "-w lin-kv --node-count 3 --time-limit 6")
-    appends = [message for message in messages(run) if message.kind == "append_entries"]
+    appends = [message for message in traffic.read(run) if message.kind == "append_entries"]
     assert any(append.body["entries"] for append in appends)
     assert all(len(append.log) == 1 + len(append.body["entries"]) for append in appends)
 
@@ -250,19 +257,28 @@ FINE = {
     "a leader may have a lease, until the next one writes": [
         *BEGIN, *NEXT, READING, READ_OK,
     ],
+    "a leader may need some refusals until it goes back": [
+        *BEGIN[:2], *[*REFUSED * 9, append("n1", 1, (1, 1), (1,)), REFUSED[1]] * 3,
+    ],
+    "a leader may send a snapshot in place of earlier entries": [
+        *BEGIN[:2], *[*REFUSED, ("n1", "n2", {"type": "install_snapshot", "term": 1})] * 12,
+    ],
+    "many messages may be under way when the first one is refused": [
+        *BEGIN[:2], *REFUSED[:1] * 12,
+        *[ack("n2", "n1", 1, success=False, in_reply_to=2 + number) for number in range(12)],
+    ],
+    "a leader may wait for the answer to its last message": [
+        *BEGIN, append("n1", 1, (1, 2)), *TO_OTHERS, ask("n2", 2, (1, 2), "n1"),
+    ],
+    "a node that was killed may campaign at once": [
+        *BEGIN, *TO_OTHERS, KILL, ask("n2", 2, (1, 2), "n1"),
+    ],
+    "a leader may stall after a burst of messages": [
+        *BEGIN, *TO_OTHERS, *[READING] * 12, ask("n2", 2, (1, 2), "n1"),
+    ],
 }  # fmt: skip
 
 
 @pytest.mark.parametrize("rule", FINE)
 def test_a_right_raft_is_not_accused(rule: str) -> None:
     assert found(*FINE[rule]) == ""
-
-
-def test_a_leader_that_repeats_what_is_refused_is_told() -> None:
-    """That breaks no rule, but the run stands still."""
-    again = append("n1", 1, (1, 2), (1,)), ack("n2", "n1", 1, success=False)
-    (note,) = rules(recorded(*BEGIN[:2], append("n1", 1, (1, 1)), *again * 12))
-    text = "In term 1, n2 refused what comes after entry 2, and n1 sent it 11 times again."
-    assert (note.severity, note.text) == ("note", text)
-    earlier = append("n1", 1, (1, 1), (1,)), ack("n2", "n1", 1, success=False)
-    assert not [*rules(recorded(*BEGIN[:2], *(*again * 9, *earlier) * 3))]

@@ -75,7 +75,7 @@ class Raft:
         self.log: list[Body] = [{"term": 0, "request": None}]
         self.commit_index = 0  # up to here, a majority has the entries
         self.last_applied = 0  # up to here, they are in the state machine
-        self.done: set[tuple[str, int]] = set()  # the requests that are in the state machine
+        self.answers: dict[tuple[str, int], Body] = {}  # to applied requests, by sender and msg_id
 
         # The leader knows of each other node:
         self.next_index: dict[str, int] = {}  # which entry to send next
@@ -105,6 +105,8 @@ class Raft:
         """
         if self.state == "leader":
             self.log.append({"term": self.term, "request": msg})  # replicate_log sends it soon
+        elif msg["src"] in self.node.node_ids:  # perhaps a copy of a request that is in the log
+            raise RPCError.timeout("not a leader")  # this error leaves open whether it is done
         elif self.leader:
             self.node.rpc(self.leader, msg["body"], lambda res: self.node.reply(msg, res["body"]))
         else:
@@ -138,8 +140,10 @@ class Raft:
             self.become_follower()  # even if it was the leader
 
     def become_follower(self) -> None:
+        # The tutorial always resets the deadline, so even a refused candidate delays the others.
+        if self.state == "leader":  # its deadline is long past
+            self.reset_election_deadline()
         self.state, self.leader = "follower", None
-        self.reset_election_deadline()
         self.node.log(f"Became follower for term {self.term}")
 
     def become_candidate(self) -> None:
@@ -241,7 +245,8 @@ class Raft:
         """Makes this log equal the leader's, in the five steps of figure 2."""
         if body["term"] < self.term:
             return False  # 1. The leader's term is over (5.1).
-        self.state, self.leader = "follower", body["leader_id"]  # also if it was a candidate (5.2)
+        # A candidate follows the leader of its term, too (5.2). In the tutorial it does not.
+        self.state, self.leader = "follower", body["leader_id"]
         self.reset_election_deadline()
 
         previous = body["prev_log_index"]
@@ -278,11 +283,10 @@ class Raft:
             self.last_applied += 1
             request = self.log[self.last_applied]["request"]
             id = request["src"], request["body"]["msg_id"]
-            if id not in self.done:  # else its message came twice (8)
-                self.done.add(id)
-                res = self.state_machine.apply(request["body"])
-                if self.state == "leader":
-                    self.node.reply(request, res)
+            if id not in self.answers:  # A repeated request only gets its answer again (8).
+                self.answers[id] = self.state_machine.apply(request["body"])
+            if self.state == "leader":
+                self.node.reply(request, self.answers[id])
 
 
 if __name__ == "__main__":

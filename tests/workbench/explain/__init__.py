@@ -22,7 +22,7 @@ from . import failures, notes, raft, reasons, requests
 Look = Callable[[Record], Iterator[Finding]]
 
 LOOKS: tuple[Look, ...] = (  # findings of one severity are told in this order
-    raft.rules,
+    raft.broken_rules,
     failures.live,
     notes.storm,
     requests.before_init,

@@ -78,7 +78,8 @@ def failure(run: Record) -> Failure | None:
 def judged(run: Record) -> Verdict:
     """Judges a test. With --strict, a broken rule of Raft fails it, too."""
     is_open = run.options.strict and not run.facts.broken
-    rule = next(guarded(raft.broken_rules, run), None) if is_open else None
+    findings = guarded(raft.broken_rules, run) if is_open else ()
+    rule = next((finding for finding in findings if finding.severity != "note"), None)
     run.facts.broken = rule.text if rule else run.facts.broken
     verdict = judge(run)
     if rule:

@@ -1,0 +1,40 @@
+"""Raft's rules, judged from the messages of a run. Sections and figures are those of the paper.
+
+    traffic    reads the messages
+    safety     rules without which a client may get a wrong answer
+    progress   rules without which a cluster stands still, or loses its leader
+
+No right Raft is accused, however it counts, and whatever else it does:
+
+- It is judged only if its messages are those of Maelstrom's tutorial, with the same fields. So it
+  has no groups of nodes, pre-votes or relays: they need more.
+- Only what was said proves something, and not what was not said. A node is certain to be a voter if
+  it asks for votes, and may have told its leader of all that it got from it.
+- Indices of different fields are compared only if the run shows how they differ. An entry is
+  committed when a client is told that its operation is done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from ...files.finding import Finding
+from ...run.record import Record
+from . import progress, safety, traffic
+
+
+def broken_rules(record: Record) -> Iterator[Finding]:
+    """Yields the first rule of the paper that a Raft breaks: the others may follow from it.
+
+    A Raft with other messages than the tutorial's gets a note in its place.
+    """
+    try:
+        messages = traffic.read(record)
+    except traffic.Foreign as why:
+        yield Finding(f"Raft's rules were not judged: {why}.", severity="note")
+        return
+    breaches = [*safety.breaches(record, messages), *progress.breaches(record, messages)]
+    first = min(breaches, key=lambda finding: finding.time or 0, default=None)
+    if first and first.text != record.facts.broken:  # with --strict, it is the verdict's reason
+        yield replace(first, severity=record.cause_or("warning"))
