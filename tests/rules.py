@@ -83,8 +83,9 @@ def group(title: str) -> None:
 
 
 def rule(
-    section: str, old: str, new: str, breaks: str, sees: str = "read nothing, but x was 1",
-    plain: Change | None = None, small_messages: bool = False, **options: Any,
+    section: str, old: str, new: str, breaks: str,
+    sees: str = "read that there is no x, but x was 1", plain: Change | None = None,
+    small_messages: bool = False, **options: Any,
 ) -> Callable[[Directions], Directions]:  # fmt: skip
     """Makes a rule of directions. Their name is the rule."""
     changes = {tutorial: plain} if plain else {}
@@ -128,8 +129,8 @@ def a_leader_has_the_votes_of_a_majority() -> str:
     Two servers that do not hear each other lead the same term.
 
     n1 and n2 do not hear each other. n1 leads term 1, with its own vote and that of n3. n2 does not
-    know that, and asks n3 for its vote in term 1, too. n3 refuses. Without the rule, one vote of
-    three is enough, and n2 has its own.
+    know that, and asks n3 for its vote in term 1, too. n3 refuses. n2 counts its votes whenever an
+    answer comes. Without the rule, one vote of three is enough, and n2 has its own.
 
     n2 needs two votes of three, and has only its own. Any two majorities share a server, and that
     server votes once. So a term has at most one leader.
@@ -268,10 +269,11 @@ def a_follower_commits_only_entries_that_match() -> str:
     A follower takes its own entries for the leader's, and applies them.
 
     n3 has two entries that nobody else has, at indexes 3 and 4. n1 has other entries there, which
-    are committed: x=1 is at index 4. n3 refuses the first message of n1. So n1 goes back, and sends
-    its log from index 2 on, entry by entry. The message with the entry at index 2 also says that
-    the log is committed up to index 5. Without the rule, n3 marks its own entries at indexes 3 and
-    4 as committed. Then it never replaces them, and later becomes leader without x=1.
+    are committed: x=1 is at index 4. In this run a message has room for one entry. n3 refuses the
+    first message of n1, so n1 goes back. It sends the entry at index 2, which n3 has already, and
+    says that the log is committed up to index 5. Without the rule, n3 marks its own entries at
+    indexes 3 and 4 as committed. A server never replaces a committed entry. So n3 keeps these, and
+    later becomes leader without x=1.
 
     n3 commits only up to index 2, where the message ends. The next messages replace its entries at
     indexes 3 and 4.
@@ -295,8 +297,8 @@ def votes_go_to_a_log_that_is_up_to_date() -> str:
     n1 leads, and x=1 is committed, as n1 and n2 have it. n3 lacks it, and asks for votes. Without
     the rule, n2 votes for n3.
 
-    n2 refuses n3. A candidate needs a majority of the votes, and a majority has the committed x=1.
-    So each candidate has to ask a server that has it.
+    n2 refuses n3. A majority has the committed x=1, so each winner needs the vote of a server that
+    has x=1. That server refuses a log without it.
     """
     return "cut n3, write n1, heal, cut n1, elect n3, read n3"
 
@@ -404,25 +406,6 @@ def the_state_is_stored_before_messages_leave() -> str:
 group("Clients")
 
 
-@rule("8", " and self.log[self.commit_index].term == self.term", "", LINEARIZABLE)
-def reads_wait_for_the_first_entry_of_the_term() -> str:
-    """(...) a leader must have the latest information on which entries are committed. (...) Raft
-    handles this by having each leader commit a blank no-op entry into the log at the start of its
-    term.
-
-    A new leader does not know yet which writes are committed, and its reads miss some.
-
-    n1 commits x=1, but crashes before n2 learns that it is committed. n2 becomes leader, and a
-    client waits for x. n3 refuses the first message of n2, as it lacks the entry before. But even a
-    refusal shows that n3 still follows n2. Without the rule, that is enough for n2: it answers from
-    the entries that it knows to be committed, and x=1 is not one of them.
-
-    n2 first commits an entry of its own term, a no-op. That commits all entries before it, too.
-    Then n2 reads x.
-    """
-    return "cut n1 n3, write n1, kill n1, read n2, wait_for_leader, deliver"
-
-
 @rule("8", "now if now < self.lease_end() else self.confirmed_at()", "now", LINEARIZABLE)
 def a_leader_asks_a_majority_before_it_answers_a_read() -> str:
     """(...) a leader must check whether it has been deposed before processing a read-only request.
@@ -433,9 +416,29 @@ def a_leader_asks_a_majority_before_it_answers_a_read() -> str:
     x=1. Now a client asks n1 for x. Without the rule, n1 answers from its old state. (While a
     leader has a lease, it need not ask: see the last group of rules. Here the lease has ended.)
 
-    n1 asks the others whether it still leads. Nobody answers, so n1 does not answer the client.
+    n1 asks the others whether it still leads. Nobody answers, so the read waits. When the links
+    work again, n1 passes it on to n2.
     """
     return "cut n1, elect n2, write n2, read n1"
+
+
+@rule("8", " and self.log[self.commit_index].term == self.term", "", LINEARIZABLE)
+def reads_wait_for_the_first_entry_of_the_term() -> str:
+    """(...) a leader must have the latest information on which entries are committed. (...) Raft
+    handles this by having each leader commit a blank no-op entry into the log at the start of its
+    term.
+
+    A new leader does not know yet which writes are committed, and its reads miss some.
+
+    n1 commits x=1, but crashes before n2 learns that it is committed. n2 becomes leader, and a
+    client waits for x. Before a read, n2 checks that a majority follows it (see the page before).
+    Any answer of n3 shows that, even a refusal. Without the rule, n2 then answers from the entries
+    that it knows to be committed, and x=1 is not one of them.
+
+    n2 first commits an entry of its own term, a no-op. That commits all entries before it, too.
+    Then n2 reads x.
+    """
+    return "cut n1 n3, write n1, kill n1, read n2, wait_for_leader, deliver"
 
 
 @rule("8", 'if op and op["msg_id"] > self.sessions.get(client, -math.inf):', "if op:",
@@ -494,7 +497,8 @@ def an_old_snapshot_is_ignored() -> str:
     the entry. Now the late snapshot arrives. Without the rule, n3 puts it in the place of its own,
     and has x=2 no more. Then n1 crashes, and x=2 is lost.
 
-    n3 ignored the snapshot, as it has committed more than that. So it keeps x=2.
+    n3 ignored the snapshot, as it has committed more than that. The paper wants x=2 to be kept. n3
+    has x=2 only in its own snapshot, so it must keep that one.
     """
     return (
         "cut n3, write n1, compact n1, heal, delay install_snapshot, wait 0.2, delay nothing, "
@@ -539,8 +543,8 @@ def a_follower_keeps_its_promise() -> str:
     With each answer to its leader, a server promises: for one election timeout, I vote for nobody.
     While a majority keeps to that, there is no other leader. So the leader has a lease: it answers
     reads without asking the others. Here n1 leads, and n2 has just answered. Now n3, which does not
-    hear n1, asks n2 for its vote. (It skips the pre-vote, which n2 would refuse, too.) Without the
-    rule, n2 votes for n3.
+    hear n1, asks n2 for its vote. (In this run, n3 is made to ask at once.) Without the rule, n2
+    votes for n3.
 
     n2 refuses n3 until its promise ends. n3 asks again, and gets the vote when the lease of n1 has
     ended, too.
@@ -560,7 +564,7 @@ def a_lease_is_shorter_than_a_promise() -> str:
     election timeouts. So n1 still answers a read.
 
     The lease of n1 lasts for 0.9 election timeouts. So it ends before the promises do, even if the
-    clocks differ a little. Then n1 has to ask the others, and nobody answers.
+    clocks differ a little. Then the read waits until n1 can pass it on to the new leader.
     """
     return "cut n1, wait_for_leader, write n2, read n1"
 
@@ -579,7 +583,7 @@ def a_lease_counts_from_when_the_message_was_sent() -> str:
     of n1 begins now.
 
     n1 counts its lease from the time at which it sent the heartbeat. n2 made its promise after
-    that, so the lease ends before the promise. Here both have ended, so n1 does not answer.
+    that, so the lease ends before the promise. Here both have ended, so n1 passes the read on.
     """
     return (
         "cut n1 n3, delay append_entries_res, beat n1, delay nothing, cut n1, wait_for_leader, "
@@ -614,8 +618,8 @@ def a_restarted_server_keeps_its_promise() -> str:
     A server that restarts votes too early: the old leader still has a lease, and misses new writes.
 
     n2 answers its leader, n1, and promises to vote for nobody for one election timeout. Then n2
-    restarts, and has forgotten its promise. Now n3 asks it for its vote. (It skips the pre-vote,
-    which n2 would refuse, too.) Without the rule, n2 votes for n3 at once.
+    restarts, and has forgotten its promise. Now n3 asks it for its vote. (In this run, n3 is made
+    to ask at once.) Without the rule, n2 votes for n3 at once.
 
     After a restart, n2 votes for nobody for one election timeout, as it may have promised that
     before. n3 asks again, and gets the vote when the lease of n1 has ended, too.

@@ -87,9 +87,11 @@ class Scene(World):
         self.waiting: list[Message] = []
         self.leaders: dict[int, list[str]] = {}  # by term
         self.applied: list[Any] = []  # the entries that nodes have applied, from index 1
+        self.last_logs: dict[str, Sequence[tuple[int, str]]] = {}  # by node: when it was killed
         self.seen: dict[str, int] = {}  # by node: the last index that was compared with `applied`
         self.history: list[Op] = []  # what clients did with x
         self.asking: dict[str, Op] = {}  # by client: its operation, while it has no answer
+        self.reader_asked = ""  # the node that got the last read
         self.steps: list[Step] = []
         self.lost = lambda message: frozenset((message["src"], message["dest"])) in self.cuts
         self.start(*self.ids)
@@ -128,7 +130,10 @@ class Scene(World):
             body = {"type": "init", "node_id": node_id, "node_ids": self.ids}
             self.request(node_id, body, "c0")
             self.nodes[node_id].on_drained(partial(self._end_turn, node_id))
-        self.tell("restarted" if self.steps else "started", *node_ids)
+        lost = [entry for id in node_ids for entry in self.last_logs.get(id, ())
+                if entry not in self._view(id).log]  # fmt: skip
+        without = f" without {names(lost)}" * bool(lost)
+        self.tell(f"restarted{without}" if self.steps else "started", *node_ids)
 
     def cut(self, node_id: str, *others: str) -> None:
         """Cuts the links between a node and these others, or all others."""
@@ -208,6 +213,7 @@ class Scene(World):
         """A new client reads."""
         client, body = self._begin("read")
         self.tell(f"asked {node_id} for x", "A client")
+        self.reader_asked = node_id
         self._ask(node_id, body, client)
 
     def _ask(self, node_id: str, body: Body, client: str) -> None:
@@ -238,9 +244,9 @@ class Scene(World):
                 self.steps.append(step._replace(who=("The client",)))
             elif step.did.startswith("became leader"):
                 self.steps.append(step._replace(did=f"became leader of term {term}{elections}"))
-            elif step.did.startswith("heard") and "stopped leading" in step.did and term == last:
-                self.steps.append(step._replace(did=f"heard of term {term} and stopped leading"))
-            elif step.did.startswith(("worked again", "told the client")):
+            elif "stopped leading" in step.did:
+                self.steps.append(step._replace(did="stopped leading"))
+            elif step.did.startswith(("worked again", "passed the read", "told the client")):
                 self.steps.append(step)
 
     @property
@@ -250,7 +256,7 @@ class Scene(World):
     def settle(self) -> None:
         """A client that was sent away asks the leader of the latest term, once there is one."""
         if self.history[-1].error == NO_LEADER:
-            candidates = cycle(self.ids)
+            candidates = cycle([id for id in self.ids if self._view(id).role != "leader"])
             while self.latest_term not in self.leaders:
                 self.campaign(next(candidates))
             self.read(self.leaders[self.latest_term][0])
@@ -260,7 +266,7 @@ class Scene(World):
         reads = [op for op in self.history if op.f == "read" and op.type != "invoke"]
         if value := reads[-1].value:
             return f"The client reads x={value}, as it must: that was the last write to x."
-        return "The client reads nothing, as it may: nobody had been told that x=1 is written."
+        return "The client reads that there is no x, as it may: nobody had been told of x=1."
 
     # Telling
 
@@ -335,12 +341,13 @@ class Scene(World):
     def _tell_mistaken(self, node_id: str, leader: str) -> None:
         """Tells if a follower confirms entries of its leader, but has others in their places."""
         end = self.appended["prev_log_index"] + len(self.appended["entries"])
-        own, other = self._view(node_id).log[:end], self._view(leader).log
-        pairs = [pair for pair in zip(own, other, strict=False) if len({*pair, SNAPSHOT}) == 3]
+        logs = self._view(node_id).log[:end], self._view(leader).log
+        pairs = [pair for pair in zip(*logs, strict=False) if len({*pair, SNAPSHOT}) == 3]
         if pairs:
             mine, theirs = map(names, zip(*pairs, strict=True))
-            did = f"confirmed {theirs} of {leader}, but has {mine} instead"
-            if not any(step.did == did for step in self.steps):
+            but = f"but it has {mine} where {leader} has {theirs}"
+            did = f"confirmed that its log equals that of {leader} up to index {end}, {but}"
+            if not any(step.did.endswith(but) for step in self.steps):
                 last = self.steps[-1]
                 if last.who == (node_id,) and last.did.startswith("confirmed"):
                     self.steps.pop()  # the new step says more
@@ -385,7 +392,8 @@ class Scene(World):
             if index > len(self.applied):
                 self.applied.append(entry)
             elif self.applied[index - 1] != entry:
-                did = f"applied another entry at index {index} than others did"
+                mine, theirs = names([shown(entry)]), names([shown(self.applied[index - 1])])
+                did = f"applied {mine} at index {index}, where another server applied {theirs}"
                 self.tell(did, node_id, breaks=SAME_ENTRIES)
                 break
         self.seen[node_id] = server.last_applied
@@ -398,13 +406,15 @@ class Scene(World):
             answer += " is not written, and never will be (error 11)" if op.error else " is written"
         elif op.error == NO_LEADER:
             answer = "ask another server, for I know no leader"
+        if op.f == "read" and node_id != self.reader_asked:
+            self.tell(f"passed the read on to {node_id}", self.reader_asked)
         self.tell(f"told the client: {answer}", node_id)
         analysis = analyse(self.history)
         if analysis.valid is False:
             held = analysis.final_paths[0][-1].before
             told = "its write had failed" if held == "absent" else f"x was {held}"
-            found = f"x={op.value}" if op.value else "nothing"
-            self.tell(f"read {found}, but {told}", "The client", breaks=LINEARIZABLE)
+            value = f"x={op.value}" if op.value else "that there is no x"
+            self.tell(f"read {value}, but {told}", "The client", breaks=LINEARIZABLE)
 
 
 class RaftScene(Scene):
@@ -431,6 +441,7 @@ class RaftScene(Scene):
     def kill(self, *node_ids: str) -> None:
         """Kills these nodes, until they are started again."""
         for node_id in node_ids:
+            self.last_logs[node_id] = self._view(node_id).log
             self.rafts.pop(node_id).storage.db.close()
             del self.nodes[node_id]
         self.mail = type(self.mail)(m for m in self.mail if m["src"] not in node_ids)

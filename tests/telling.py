@@ -91,6 +91,8 @@ def changes(name: str, old: View, new: View) -> Iterator[str]:
         entries = new.log[max(old.committed, count) : new.committed]
         done = names(entries)
         yield f"committed {done}" if new.role == "leader" else f"marked {done} as committed"
+        if entries[-1][1] == "x=1" and new.x == 2:
+            yield "did not apply x=1 again"
 
 
 def refusal(voter: Any, candidate: Any, now: float) -> str:

@@ -125,6 +125,9 @@ BROKEN = {
     "n2 had entry 2 of term 1, but refused what comes after it\n": [
         *BEGIN, append("n1", 1, (1, 2), (1,)), ack("n2", "n1", 1, success=False),
     ],
+    "n2 had entry 2 of term 1, but refused what comes after it; in between, it got a message": [
+        *BEGIN, append("n1", 1, entries=(1,)), *REFUSED,
+    ],
     "n1 sent entry 2 of term 1, and then said that it is of term 0\n": [
         *BEGIN, append("n1", 1, (0, 2), (1,)),
     ],

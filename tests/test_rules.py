@@ -37,4 +37,4 @@ def test_each_rule_has_a_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     assert len([*(tmp_path / "why").iterdir()]) == len(RULES) + 1
     text = (tmp_path / "why" / "a_follower_keeps_its_promise.html").read_text()
     assert "n2 refused to vote for n3: it has promised to vote for nobody" in text
-    assert "The client read nothing, but x was 1" in text
+    assert "The client read that there is no x, but x was 1" in text

@@ -23,7 +23,7 @@ from simulated import simulate
 from terminal import ENVIRONMENT, ROOT, runnable
 from workbench.clock import MILLISECOND
 from workbench.explain import reasons
-from workbench.explain.listing import Line, abridged, listing
+from workbench.explain.listing import Line, abridged, body, listing
 from workbench.files.edn import Keyword
 from workbench.files.finding import Finding
 from workbench.files.history import Op
@@ -211,8 +211,8 @@ def test_a_change_of_the_same_key_stays_near_the_contradiction(tmp_path: Path) -
     """
     sent: list[Message] = []
     for ms in range(0, 100, 2):
-        body = {"type": "write", "msg_id": ms, "key": 0, "value": ms % 5}
-        sent += [("c9", "n2", ms, ms, body, ""),
+        write = {"type": "write", "msg_id": ms, "key": 0, "value": ms % 5}
+        sent += [("c9", "n2", ms, ms, write, ""),
                  ("n2", "c9", ms, ms, {"type": "write_ok", "in_reply_to": ms}, "")]  # fmt: skip
     sent += [
         ("c1", "n1", 41, 41, {"type": "cas", "msg_id": 1, "key": 1, "from": 2, "to": 3}, ""),
@@ -292,6 +292,24 @@ def test_a_copy_that_comes_after_the_answer_is_told(tmp_path: Path) -> None:
         "   0.020  n2       --- got nothing from other nodes since 0.010",
         "▶  0.020  c2 → n2  read  → read_ok value=[]",
     ]
+
+
+def test_a_request_that_the_network_delivers_twice_is_told(tmp_path: Path) -> None:
+    write = {"type": "write", "key": 0, "value": 3}
+    sent = journal(("n1", "n0", 10, 11, write, ""), ("n1", "n0", 12, 13, {"type": "beat"}, ""))
+    for message in sent:
+        message.received.append(50 * MILLISECOND)
+    history = [Op(1, "invoke", "write", [0, 3], 0, 0)]
+    run = Record(parsed("broadcast", "-w lin-kv"), tmp_path, history, Journal(sent))
+    assert abridged(listing(run))[2:] == [
+        "   0.050  n0       --- got this a second time from n1: write key=0 value=3"
+    ]
+
+
+def test_a_long_list_of_objects_is_counted() -> None:
+    entries = [{"term": 1, "request": {"type": "write", "key": key}} for key in range(9)]
+    (sent,) = journal(("n0", "n1", 1, 2, {"type": "append", "entries": entries, "term": 1}, ""))
+    assert body(sent, 120, {"1"}) == "append entries=[9 objects] term=1"
 
 
 def test_the_lightest_lines_are_left_out() -> None:

@@ -54,7 +54,10 @@ NO_OP = (
     "A no-op is an entry that changes nothing: each leader begins its term with one. Here a read "
     "is no entry."
 )
-CLOCK = "A leader answers reads alone until its lease ends. A promise is to vote for nobody."
+CLOCK = (
+    "A leader answers reads alone until its lease ends. A promise is to vote for nobody. An "
+    "election timeout is 0.3 s here."
+)
 TWO_LEADERS = (
     "Servers know a leader by its term, and an entry by its index and term. So if two servers lead "
     "a term, the others cannot tell them apart, and both can commit entries and answer reads."

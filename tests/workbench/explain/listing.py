@@ -288,12 +288,16 @@ def _folded(record: Record, exchanges: Sequence[Exchange]) -> list[Exchange]:
 def body(message: Sent, longest: float = math.inf, values: Set[str] = frozenset()) -> str:
     """Returns the type and the fields of a message, without those of the protocol.
 
-    In a long message, lists have only the items with one of these values.
+    In a long message, lists have only the items with one of these values. If that is not enough,
+    objects in a list are only counted.
     """
     content = message.content or {"": message.body}
     text = _fields(message.type, content)
     if len(text) > longest:
-        text = shorten(_fields(message.type, _clipped(content, values)), int(longest))
+        text = _fields(message.type, _clipped(content, values))
+    if len(text) > longest:
+        counts = {name: _count(value) for name, value in content.items() if _count(value)}
+        text = shorten(_fields(message.type, _clipped(content, values) | counts), int(longest))
     return text
 
 
@@ -303,7 +307,14 @@ def _fields(type: str, content: dict[str, Any]) -> str:
         if name not in OF_PROTOCOL:
             text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
             words.append(text if type.startswith((name, "error")) else f"{name}={text}")
-    return " ".join(words).replace('"…"', "…")
+    return re.sub(r'"(…|\[\d+ objects?\])"', r"\1", " ".join(words))
+
+
+def _count(value: Any) -> str:
+    """Returns "[2 objects]" for a list of objects, such as the entries of a Raft; else ""."""
+    if isinstance(value, list) and {*map(type, value)} == {dict}:
+        return f"[{len(value)} object{'s' * (len(value) > 1)}]"
+    return ""
 
 
 def _clipped(value: Any, values: Set[str]) -> Any:
@@ -380,7 +391,7 @@ def _messages(record: Record) -> Iterator[Line]:
         else:
             yield line(request, often, weight)
             if reply:
-                yield line(reply, often, weight / 2)
+                yield line(reply, "", weight / 2)
 
 
 def named(record: Record) -> Iterator[int]:
@@ -428,8 +439,14 @@ def _changes(record: Record) -> Iterator[Line]:
 
 
 def circumstances(record: Record) -> Iterator[Line]:
-    """Yields the ends of faults that have lost messages, and what never came."""
+    """Yields copies of changes, the ends of faults that have lost messages, and what never came."""
     last, pairs = end(record), _marked(record)
+    kinds = {op.f for op in record.history}
+    for sent in record.between_servers:  # a node may pass a client's request on
+        for time in sent.received[1:]:
+            if time <= last and sent.type in kinds and CHANGES.search(sent.body):
+                text = f"--- got this a second time from {sent.src}: {body(sent, LONG)}"
+                yield Line(time, -1, (sent.dest,), text, 1)
     nodes = [record.options.node_of(int(begun.process)) for _, begun in pairs]
     lost = {one.lost: one.sent for one in record.messages}  # the last message that a fault has lost
     for op in record.history:

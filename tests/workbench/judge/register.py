@@ -378,7 +378,7 @@ def _invalid(register: Register, failed: Rule, dead_ends: dict[int, Link]) -> An
     why += f"; the {operation.f} was {at(operation)}"
     if refused := register.refused(operation):
         why += f"; process {refused.process}'s {refused}, {at(refused)}, had failed: "
-        why += "if it may have happened, its type is :info"
+        why += "if it may have happened, it must end as :info, as it does after error 13"
     paths = []
     for state, link in ends:
         text, problem = register.show(state), register.impossible(failed, register.held(state))

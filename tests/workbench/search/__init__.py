@@ -52,7 +52,8 @@ class Search:
         self._is_told = False  # whether the best run was shown while the test ran
         self.best: Small | None = None
         opts = test.options
-        self._is_wanted = store.wants_report() and opts.search != 0 and not opts.is_small
+        has_operations = opts.rate > 0 and not opts.is_small
+        self._is_wanted = store.wants_report() and opts.search != 0 and has_operations
         if self._is_wanted and (path := in_arguments(opts)):
             self._refuse(path)
 
@@ -136,8 +137,10 @@ class Search:
         seconds = SECONDS[is_valid, opts.simulate] if opts.search is None else opts.search
         is_short = len(run.messages) <= FEW or 0 < len(lines) <= FEW
         is_needed = bool(wanted and run.steps) and not is_short
-        if is_valid:  # many tests do the same as a search
-            is_needed = opts.search is not None or opts.test_count == 1
+        if opts.search and not wanted:  # also if too few operations were ok
+            is_needed = True
+        elif is_valid:  # many tests do the same as a search
+            is_needed = opts.test_count == 1
         is_wanted = self._is_wanted and not (run.facts.cut_short or self._console.lost)
         if is_wanted and is_needed and not self.best:
             if seconds:

@@ -45,10 +45,12 @@ def tiny(given: Options, rng: Random, start: float = 0, least: float = 1) -> Opt
     nemesis = given.nemesis if rng.random() < 0.8 else ()
     seconds = rng.choice([0.1, 0.2, 0.5] if is_quick else [0.5, 1.0, 2.0, 4.0])
     seconds *= 1 + 2 * start if nemesis else 1
+    is_idle = nemesis and rng.random() < 0.3  # some faults need a time without operations
+    count = rng.uniform(1, 4 * (min(size, 2) if is_idle else size) + 1)
     opts = replace(
         given, seed=rng.randrange(100_000), node_count=nodes,
         concurrency=nodes * WORKLOADS[given.workload].threads_per_node * rng.choice([1, 1, 2, 4]),
-        time_limit=rounded(start + seconds), rate=rounded(rng.uniform(1, 4 * size + 1) / seconds),
+        time_limit=rounded(start + seconds), rate=rounded(count / seconds),
         latency=latency, latency_dist=dist, nemesis=nemesis,
     )  # fmt: skip
     if nemesis:

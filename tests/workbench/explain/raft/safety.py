@@ -34,6 +34,7 @@ class LogEnd(NamedTuple):
     term: int  # of the message
     last: Last  # with the index of a request for votes, or -inf if that is not known
     acked: Last | None = None  # with the index of an append, if the sender acknowledged one
+    late: tuple[Sent, ...] = ()  # the last append that has come since then, and ends earlier
 
 
 class Copy(NamedTuple):
@@ -75,6 +76,7 @@ class Observer:
 
         # Logs
         self.logs = defaultdict[int, dict[int, tuple[int, Sent]]](dict)  # the leaders', by term
+        self.entries = set[Last]()  # those that were sent
         self.older: dict[Last, tuple[int, Sent]] = {}  # by entry: the term of the one before it
         self.log_ends: dict[str, LogEnd] = {}  # by node
         self.fits: dict[int, LogEnd | None] = {}  # by append: its receiver has the entry before it
@@ -220,7 +222,8 @@ class Observer:
         for index, entry_term in message.log.items():
             if index > self.first:
                 self.compare_entry(message, index, entry_term)
-            if index > message.before:
+            if index > message.before and (entry_term, index) not in self.entries:
+                self.entries.add((entry_term, index))
                 self.place(index, entry_term, message.body["entries"][index - message.before - 1])
 
     def compare_entry(self, append: Message, index: int, term: int) -> None:
@@ -258,6 +261,8 @@ class Observer:
             del self.log_ends[sent.dest]
         elif log and log.acked == (append.log[append.before], append.before):
             self.fits[sent.id] = log if (copy.term, copy.end) == (term, append.before) else None
+        if log and log.acked and term == log.term and append.end < log.acked[1]:
+            self.log_ends[sent.dest] = log._replace(late=(sent,))
         if term >= copy.term:
             copy = copy if term == copy.term else Copy(term, 0, 0)
             of_term = [index for index, entry_term in append.log.items() if entry_term == term]
@@ -282,9 +287,10 @@ class Observer:
             and (append.body["entries"] or self.has_beats) and len(append.sent.received) == 1
             and not refusal.has_excuse and not self.killed(log.proof, sent)
         ):  # fmt: skip
-            text = f"{sent.src} had {_shown(log.acked)}, but refused what comes after it"
+            late = "; in between, it got a message with fewer entries" * bool(log.late)
+            text = f"{sent.src} had {_shown(log.acked)}, but refused what comes after it{late}"
             rule = "an_old_message_removes_no_later_entries"
-            self.say(rule, text, LATE, log.proof, append.sent, sent)
+            self.say(rule, text, LATE, log.proof, *log.late, append.sent, sent)
 
     # Commits, and clients
 
