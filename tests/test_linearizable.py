@@ -200,8 +200,8 @@ def test_each_completion_says_something(valid: bool, lines: list[str]) -> None:
          "process 2's read found 1, but the register held 2: written by process 0, at 0.002 s "
          "(event 2), and found by process 1, at 0.003 s (event 3); the read"),
         ([*WROTE_1, "1 invoke write 6", "1 fail write 6 13", "2 invoke read nil", "2 ok read 6"],
-         "; process 1's write 6, at 0.002 s (event 2), had failed: if it may have happened, its "
-         "type is :info"),
+         "; process 1's write 6, at 0.002 s (event 2), had failed: if it may have happened, it "
+         "must end as :info, as it does after error 13"),
     ],
 )  # fmt: skip
 def test_a_contradiction_is_told_with_the_values_held_and_their_writers(
