@@ -8,12 +8,12 @@ This is Maelstrom's Raft tutorial in Python, in the order in which it grows: the
 the rules by which they agree, `Raft`. Sections are those of the Raft paper (Ongaro and Ousterhout:
 In search of an understandable consensus algorithm), "thesis" is Ongaro's.
 
-A node works in turns. In each it handles all messages that have arrived, or timers that are due,
-then calls `Raft.end_turn`, and only then sends its own messages.
+A node works in turns. A turn handles the messages that have arrived, or the timers that are due.
+The node's own messages leave only after `Raft.end_turn` has run.
 
 Limits:
 - The set of nodes is fixed. A killed node needs a --data-dir, or it has forgotten its vote and log.
-- A request may take 100 kB of memory. A client must wait for the reply before it sends the next
+- A request may be at most 100 kB. A client must wait for the reply before it sends the next
   one, and must send none twice. Otherwise a request may get no answer, or a wrong one.
 - Each test needs a new --data-dir. Its clients have the names of the last test's clients, so their
   requests look like old ones: they have no effect, and no answer.
@@ -107,7 +107,7 @@ class Server:
 
 
 class MutableMap(Map):
-    """A Map for Raft, which never needs an old one. So this one changes in place.
+    """A Map that changes in place, since Raft never needs an earlier version.
 
     It also does transactions: lists of ["r", key, null], ["w", key, value], ["append", key, value].
     """
@@ -219,12 +219,12 @@ REQUEST_TIMEOUT = 0.9  # a node works on a request for this time; its client wai
 
 # Times in election timeouts. The timeout is not fixed: it follows the speed of the network.
 HEARTBEAT = 1 / 3  # between two messages to a follower if there are no new entries
-PAUSE = 1 / 40  # least gap before more entries go to a follower that has not answered
+PAUSE = 1 / 40  # the wait before more entries go to a follower that has not answered yet
 LEASE = 0.9  # length of a lease; less than 1, for clocks differ in speed
 
-ROUND_TRIPS = 3.0  # round trips in an election timeout; one for a vote includes a write to a disk
+ROUND_TRIPS = 3.0  # an election timeout lasts for so many round trips
 MESSAGE_SIZE = 1_000_000  # bytes of memory; a message ends with the entry that reaches this size
-LOG_SIZE = 10_000_000  # bytes of applied entries that stay in the log, for slow followers
+LOG_KEPT = 10_000_000  # bytes of applied entries that stay in the log, for slow followers
 MAX_BACKLOG = 1_000  # requests that may wait; more would delay the answers of followers too long
 MAX_SIZE = 100_000  # bytes of a request; heartbeats wait behind it
 MAX_NESTING = 100  # levels of lists and objects in a request; Python's json ends near 1,000
@@ -234,11 +234,11 @@ MAX_NESTING = 100  # levels of lists and objects in a request; Python's json end
 class Follower:
     """The leader's view of another node. Times are in seconds, on the leader's clock."""
 
-    next_index: int  # the next message begins with this entry (figure 2)
-    unsent_index: int  # the first entry that no message had; those before it may be unconfirmed
+    next_index: int  # the first entry of the next message; also moves when a message leaves
+    unsent_index: int  # the first entry that was never sent
     match_index: int = 0  # up to this index the follower's log equals the leader's (figure 2)
     sent_at: float = -math.inf  # when the last message left
-    followed_at: float = -math.inf  # send time of the newest message that it has answered
+    acked_sent_at: float = -math.inf  # send time of the newest message that it has answered
     went_back_at: float = -math.inf  # when a refusal last moved next_index back
 
 
@@ -261,8 +261,7 @@ class Raft(Server):
     def __init__(self, node: Node | None = None, storage: Storage | None = None) -> None:
         super().__init__(node)
         self.node.on("txn", self.client_req)
-        self.state_machine = MutableMap()
-        self.storage = storage
+        self.state_machine, self.storage = MutableMap(), storage
 
         # Persistent state on all servers (figure 2)
         self.term = 0
@@ -292,7 +291,7 @@ class Raft(Server):
         self.backlog = 0  # number of requests that wait at the leader, as it last said
 
         for type in ("request_vote", "request_vote_res", "append_entries", "append_entries_res",
-                     "install_snapshot", "forward"):  # fmt: skip
+                     "install_snapshot", "forwarded"):  # fmt: skip
             self.node.on(type, self.receive)
         self.node.on_init(self.init)
 
@@ -434,7 +433,7 @@ class Raft(Server):
         if self.role in ("pre-candidate", "candidate") and self.node.now() < self.election_deadline:
             now, old = self.node.now(), self.timeout
             self.timeout = min(max(MIN_TIMEOUT, ROUND_TRIPS * (now - sent)), MAX_TIMEOUT)
-            # The rest of the wait changes with the timeout.
+            # Scale the remaining wait to the new timeout.
             self.election_deadline = now + (self.election_deadline - now) * self.timeout / old
             if granted and (pre or term == self.term) and pre == (self.role == "pre-candidate"):
                 self.votes.add(src)
@@ -457,7 +456,7 @@ class Raft(Server):
         if "msg_id" not in body:
             raise RPCError.malformed_request("a request needs a msg_id")
         size = len(marshal.dumps(body))
-        # Each level of nesting takes five bytes, so a short request needs no check of its depth.
+        # Each level takes at least five bytes, so a short request cannot be too deep.
         if size > MAX_SIZE or (size > 5 * MAX_NESTING and is_deeper_than(body, MAX_NESTING)):
             text = f"it takes over {MAX_SIZE:,} bytes, or has lists nested over {MAX_NESTING} deep"
             raise RPCError.malformed_request(text)
@@ -474,10 +473,11 @@ class Raft(Server):
         if self.leader == self.node.node_id:
             self.propose(requests)
         elif self.leader and requests:
-            self.node.send(self.leader, {"type": "forward", "requests": [r[1:] for r in requests]})
+            fields = [(client, op, size) for _, client, op, size in requests]
+            self.node.send(self.leader, {"type": "forwarded", "requests": fields})
 
-    def forward(self, src: str, requests: list[Any]) -> None:
-        """Another node sends its clients' requests. If this one is no leader, it passes them on."""
+    def forwarded(self, src: str, requests: list[Any]) -> None:
+        """Another node sends its clients' requests. They go to the leader, if there is one."""
         self.send_requests([Request(self.node.now(), *request) for request in requests])
 
     def propose(self, requests: list[Request]) -> None:
@@ -508,11 +508,11 @@ class Raft(Server):
         for node_id, follower in self.followers.items():
             previous = max(follower.next_index - 1, self.log.base)
             last = self.log.index_at_offset(previous, MESSAGE_SIZE)
-            pause = PAUSE if follower.sent_at > follower.followed_at else 0  # 0: it has answered
+            pause = 0 if follower.acked_sent_at >= follower.sent_at else PAUSE
             if last < follower.unsent_index:
                 pause = HEARTBEAT  # the message would have no unsent entry
             if now >= follower.sent_at + pause * self.timeout:
-                follower.next_index = follower.unsent_index  # the next message repeats the new ones
+                follower.next_index = follower.unsent_index  # so each entry goes out twice
                 follower.unsent_index, follower.sent_at = last + 1, now
                 receivers[previous, last].append(node_id)
         for (previous, last), node_ids in receivers.items():  # most followers get the same message
@@ -573,13 +573,13 @@ class Raft(Server):
     ) -> None:
         """A follower's log equals this leader's at least up to `match_index`.
 
-        If it refused, later entries may differ, so the next message begins with the first of them.
+        After a refusal, the leader sends the entries from `match_index + 1` on.
         """
         self.maybe_step_down(term)
         if self.role != "leader" or leader_term != self.term:
             return  # it answers a message of an earlier term
         follower = self.followers[src]
-        follower.followed_at = max(follower.followed_at, sent)
+        follower.acked_sent_at = max(follower.acked_sent_at, sent)
         follower.match_index = max(follower.match_index, match_index)
         if sent == self.confirmed_at():  # with this answer, a majority has answered the message
             self.round_trip += (self.node.now() - sent - self.round_trip) / 8
@@ -632,7 +632,7 @@ class Raft(Server):
 
     def confirmed_at(self) -> float:
         """The last time at which a majority is known to have followed this leader."""
-        times = [follower.followed_at for follower in self.followers.values()]
+        times = [follower.acked_sent_at for follower in self.followers.values()]
         return float(self.reached_by_majority(self.node.now(), times))
 
     def lease_end(self) -> float:
@@ -659,10 +659,10 @@ class Raft(Server):
         index, log = self.last_applied, self.log
         # Snapshots are costly, so the log must also have grown by the size of the last one.
         size = self.storage.snapshot_size if self.storage else 0
-        if log.index_at_offset(index, -2 * LOG_SIZE - size) > log.base:
+        if log.index_at_offset(index, -2 * LOG_KEPT - size) > log.base:
             if self.storage:
                 self.storage.save_snapshot(log, index, self.snapshot())
-            log.discard_through(log.index_at_offset(index, -LOG_SIZE))
+            log.discard_through(log.index_at_offset(index, -LOG_KEPT))
 
     def snapshot(self) -> Any:
         """The state as JSON: the items of the map and the sessions."""

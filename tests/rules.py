@@ -270,10 +270,10 @@ def a_follower_commits_only_entries_that_match() -> str:
 
     n3 has two entries that nobody else has, at indexes 3 and 4. n1 has other entries there, which
     are committed: x=1 is at index 4. In this run a message has room for one entry. n3 refuses the
-    first message of n1, so n1 goes back. It sends the entry at index 2, which n3 has already, and
-    says that the log is committed up to index 5. Without the rule, n3 marks its own entries at
-    indexes 3 and 4 as committed. A server never replaces a committed entry. So n3 keeps these, and
-    later becomes leader without x=1.
+    first message of n1, so n1 goes back. Its next message shows only that the logs agree up to
+    index 2. It also says that n1 has committed up to index 5, but that is about the entries of n1.
+    Without the rule, n3 marks its own two entries as committed. This program does not look at
+    committed entries again. So n3 keeps them, and later becomes leader without x=1.
 
     n3 commits only up to index 2, where the message ends. The next messages replace its entries at
     indexes 3 and 4.
@@ -316,8 +316,9 @@ def a_later_last_term_wins_over_a_longer_log() -> str:
     committed. Now n1 asks n3 for its vote. Without the rule, n3 compares only the lengths, and
     votes for n1.
 
-    n3 refuses n1, as its own last entry is of a later term. The log of n1 is longer, but n3 has an
-    entry of a later leader, which n1 may lack: here x=1.
+    n3 refuses n1, as its own last entry is of a later term. n1 lacks that entry, x=1, which may be
+    committed. The entries that only n1 has cannot be committed, or the leader of term 2 would have
+    had them.
     """
     return (
         "cut n1, write_y n1, write_y n1 2, elect n2, write n2, heal, cut n2, beat n1, elect n1, "
@@ -378,7 +379,8 @@ def the_term_is_stored() -> str:
     Servers that restart begin an old term again, and elect a second leader for it.
 
     n1 leads term 1, and loses the links to the others. They restart. Without the rule, they begin
-    with term 0 again. So they take term 1 for a new one, vote again, and elect n2.
+    with term 0 again, and take their stored votes for votes of term 0. So term 1 is new to them:
+    they vote again, and elect n2.
 
     n2 and n3 read from their disks that there was a term 1. So n2 leads term 2, and n1 stops
     leading when it hears of that.
@@ -432,8 +434,8 @@ def reads_wait_for_the_first_entry_of_the_term() -> str:
 
     n1 commits x=1, but crashes before n2 learns that it is committed. n2 becomes leader, and a
     client waits for x. Before a read, n2 checks that a majority follows it (see the page before).
-    Any answer of n3 shows that, even a refusal. Without the rule, n2 then answers from the entries
-    that it knows to be committed, and x=1 is not one of them.
+    Any answer of n3 in term 2 shows that, even one that refuses entries. Without the rule, n2 then
+    answers from the entries that it knows to be committed, and x=1 is not one of them.
 
     n2 first commits an entry of its own term, a no-op. That commits all entries before it, too.
     Then n2 reads x.
@@ -451,9 +453,9 @@ def an_operation_takes_effect_once() -> str:
 
     In the paper, a client that got no answer repeats its request. Here a server repeats it. n2
     passes x=1 on to the leader, n1, which writes it and answers the client. Then another client
-    writes x=2, and n1 crashes. A server gives each new leader the requests that it has passed on,
-    and does not check whether they are done. Now n2 leads, so it puts x=1 in its own log again.
-    Without the rule, that changes x back.
+    writes x=2, and n1 crashes. n2 has not seen the answer, and a request can be lost with its
+    leader. So n2 gives the request to the next leader, which is n2 itself, and x=1 is in the log a
+    second time. Without the rule, that changes x back.
 
     The servers remember the number of each client's last request. So the second x=1 is in the log,
     but has no effect.
@@ -472,7 +474,7 @@ def a_snapshot_also_tells_which_requests_are_done() -> str:
 
     n3 passes x=1 on to the leader, n1, which writes it and answers the client. Then another client
     writes x=2. n2 was cut off, and gets both writes with a snapshot. n1 crashes, and n2 becomes
-    leader. n3 does not check whether x=1 is done, and sends it again, to n2. (In the paper, a
+    leader. n3 has not seen the answer to x=1, and sends it again, to n2. (In the paper, a
     client that got no answer does that.) Without the rule, n2 does not know that x=1 is done, and
     changes x back.
 
@@ -497,8 +499,9 @@ def an_old_snapshot_is_ignored() -> str:
     the entry. Now the late snapshot arrives. Without the rule, n3 puts it in the place of its own,
     and has x=2 no more. Then n1 crashes, and x=2 is lost.
 
-    n3 ignored the snapshot, as it has committed more than that. The paper wants x=2 to be kept. n3
-    has x=2 only in its own snapshot, so it must keep that one.
+    n3 ignored the snapshot, as it has committed more than that. n1 counted the copy of n3 when it
+    committed x=2, so n3 must never lose it. In the paper's sentence x=2 would still be an entry.
+    Here it is only in the newer snapshot of n3, so n3 keeps that.
     """
     return (
         "cut n3, write n1, compact n1, heal, delay install_snapshot, wait 0.2, delay nothing, "
@@ -569,7 +572,7 @@ def a_lease_is_shorter_than_a_promise() -> str:
     return "cut n1, wait_for_leader, write n2, read n1"
 
 
-@rule("thesis 6.4.1", "max(follower.followed_at, sent)", "self.node.now()", LINEARIZABLE,
+@rule("thesis 6.4.1", "max(follower.acked_sent_at, sent)", "self.node.now()", LINEARIZABLE,
       has_clock=True)  # fmt: skip
 def a_lease_counts_from_when_the_message_was_sent() -> str:
     """(...) extend its lease to [the time at which it sent its heartbeats] + election timeout /
@@ -647,4 +650,4 @@ def a_request_that_was_passed_on_has_not_failed() -> str:
 
     n2 does not know whether x=1 will be written. So it does not tell the client that it will not.
     """
-    return "delay forward, write n2, wait 1, arrive, read n1"
+    return "delay forwarded, write n2, wait 1, arrive, read n1"

@@ -59,7 +59,7 @@ class Step(NamedTuple):
     @property
     def is_cause(self) -> bool:
         """Whether other steps follow from it, and it follows from none."""
-        began = self.did.startswith(("asked", "crashed", "lost", "paused", "restarted"))
+        began = self.did.startswith(("asked", "crashed", "lost", "was silent", "restarted"))
         return not self.breaks and (began or self.who[0] not in self.servers)
 
 
@@ -180,14 +180,14 @@ class Scene(World):
     def elect(self, node_id: str) -> None:
         """Lets this node campaign until its term is later than those of the nodes that it reaches.
 
-        A leader whose heartbeats would have prevented that has paused.
+        A leader whose heartbeats would have prevented that was silent.
         """
         reached = [id for id in self.rafts if frozenset((node_id, id)) not in self.cuts]
         for id in self.rafts:
             linked = [other for other in reached if frozenset((id, other)) not in self.cuts]
             followers = [other for other in linked if self.rafts[other].leader == id != other]
             if self._view(id).role == "leader" and id != node_id and followers:
-                self.tell("paused for so long that its followers gave it up", id)
+                self.tell("was silent for so long that its followers gave it up", id)
         latest = max(self.rafts[id].term for id in reached)
         while self.rafts[node_id].term <= latest:
             self.campaign(node_id)
@@ -459,7 +459,7 @@ class RaftScene(Scene):
 
     def compact(self, node_id: str) -> None:
         """Lets this node replace all applied entries by a snapshot."""
-        with patch.object(self.module, "LOG_SIZE", 0):
+        with patch.object(self.module, "LOG_KEPT", 0):
             self.nodes[node_id]._turn(self.rafts[node_id].compact)
 
     def campaign(self, node_id: str) -> None:
@@ -513,10 +513,12 @@ class RaftScene(Scene):
         if body["type"] == "install_snapshot" and name_of(message) in map(name_of, self.waiting):
             self.tell("sent its snapshot again", src)
         super().sent(node, message)
-        if body["type"] == "forward":
+        if body["type"] == "forwarded":
             for client, op, _ in body["requests"]:
                 if client not in self.asking and "value" in op:
                     self.tell(f"sent x={op['value']} again, to {dest}", src)
+                elif "value" in op:
+                    self.tell(f"passed x={op['value']} on to {dest}", src)
 
 
 def turns(place: float) -> Any:

@@ -74,7 +74,7 @@ ALWAYS = """--simulate --strict -w lin-kv|lin-kv|txn-list-append|txn-rw-register
     --latency-dist constant|uniform|exponential --uneven?
     --partition-kinds one|majority|one,majority?,majorities-ring?,one-way?,one-link?"""
 # Constants of raft.py. Without small ones, short runs would need no snapshot.
-SMALL = "--constants MESSAGE_SIZE=1?,LOG_SIZE=0?|MESSAGE_SIZE=10000?,LOG_SIZE=20000?"
+SMALL = "--constants MESSAGE_SIZE=1?,LOG_KEPT=0?|MESSAGE_SIZE=10000?,LOG_KEPT=20000?"
 
 
 def shape(seed: int) -> str:

@@ -11,7 +11,7 @@ SNAPSHOT = 0, "snapshot"  # stands for an entry that a snapshot has replaced
 MESSAGES = {
     "request_vote": "request for votes", "request_vote_res": "vote",
     "append_entries_res": "answer to a heartbeat", "install_snapshot": "snapshot",
-    "forward": "message with the client's request",
+    "forwarded": "message with the client's request",
 }  # fmt: skip
 
 

@@ -73,12 +73,4 @@ def test_one_q_ends_the_run_although_each_node_has_a_breakpoint(
     program = "node.on_init(lambda: node.every(1, lambda: [breakpoint() for _ in range(3)]))"
     run = simulate(tmp_path, program, f"{WORDS} --rate 0")
     assert run.facts.cut_short and screen.getvalue().count("(Pdb)") == 1
-
-
-def test_pdb_opens_where_a_handler_raises(
-    tmp_path: Path, screen: io.StringIO, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sys, "__stdin__", Slow("p len(seen) + 40\nc\nc\n"))
-    run = simulate(tmp_path, PROGRAM.format("seen / 0", False), f"{WORDS} --pdb")
-    assert "TypeError: unsupported operand" in screen.getvalue() and "42\n" in screen.getvalue()
-    assert not run.facts.cut_short
+    assert not sys.gettrace()  # a traced thread has no time limit, so a later test would hang

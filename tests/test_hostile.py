@@ -51,7 +51,7 @@ REQUESTS = {
     '"type": "append_entries", "term": 99, "entries": []': SERVERS + "append_entries",
     '"type": "request_vote", "term": -1': SERVERS + "request_vote",
     '"type": "install_snapshot", "snapshot": 5': SERVERS + "install_snapshot",
-    '"type": "forward", "requests": [[0, "c1", {}]]': SERVERS + "forward",
+    '"type": "forwarded", "requests": [[0, "c1", {}]]': SERVERS + "forwarded",
     '"type": "write", "key": 1, "value": 1e999': RANGE,
     '"type": "write", "key": NaN, "value": 1': RANGE,
     f'"type": "write", "key": 1, "value": {"9" * 5000}': "Exceeds the limit",

@@ -125,7 +125,7 @@ class Single(Cluster):
     def forward(self, peer: str, body: Body) -> int:
         """Delivers a client's request that came to this peer. Returns its msg_id."""
         self._msg_id += 1
-        requests = {"type": "forward", "requests": [["c1", {"msg_id": self._msg_id, **body}, 99]]}
+        requests = {"type": "forwarded", "requests": [["c1", {"msg_id": self._msg_id, **body}, 99]]}
         self.nodes[self.node_id].receive({"src": peer, "dest": self.node_id, "body": requests})
         return self._msg_id
 
@@ -532,7 +532,7 @@ def test_5_6_candidates_notice_that_a_slow_network_is_fast_again(seed: int) -> N
 
 @pytest.fixture
 def short_logs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raft.LOG_SIZE", 3500)
+    monkeypatch.setattr("raft.LOG_KEPT", 3500)
 
 
 @pytest.mark.usefixtures("short_logs")
@@ -628,7 +628,7 @@ def test_7_entries_after_a_snapshot_stay_if_the_log_has_its_last_entry(tmp_path:
 
 def test_7_only_a_follower_that_answers_gets_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     """A snapshot may be large, so none is made for a node that is cut off."""
-    monkeypatch.setattr("raft.LOG_SIZE", 0)
+    monkeypatch.setattr("raft.LOG_KEPT", 0)
     cluster, snapshots = Cluster(), list[str]()
 
     def lost(message: Message) -> bool:
@@ -693,17 +693,17 @@ def test_8_a_request_that_no_leader_got_has_certainly_not_happened() -> None:
     node = Single("n1")
     assert node.ask("n1", write(7))["code"] == 11
     node.hear("n0", "append_entries", term=1)
-    assert "forward" not in [body["type"] for body in node.messages_to("n0")]
+    assert "forwarded" not in [body["type"] for body in node.messages_to("n0")]
 
 
 def test_8_a_request_whose_client_has_given_up_goes_to_no_further_leader() -> None:
     node = Single("n1")
     node.hear("n0", "append_entries", term=1)
     node.request("n1", write(7))
-    assert node.messages_to("n0")[-1]["type"] == "forward"
+    assert node.messages_to("n0")[-1]["type"] == "forwarded"
     node.advance(1)
     node.hear("n2", "append_entries", term=2)
-    assert "forward" not in [body["type"] for body in node.messages_to("n2")]
+    assert "forwarded" not in [body["type"] for body in node.messages_to("n2")]
 
 
 def test_8_an_operation_takes_effect_once() -> None:
@@ -784,7 +784,7 @@ def test_a_follower_refuses_requests_while_many_wait_at_its_leader() -> None:
     assert node.call("n1", write(7))["code"] == 11
     node.hear("n0", "append_entries", backlog=2)
     node.request("n1", write(8))
-    forwards = [body for body in node.messages_to("n0") if body["type"] == "forward"]
+    forwards = [body for body in node.messages_to("n0") if body["type"] == "forwarded"]
     assert [op["value"] for body in forwards for _, op, _ in body["requests"]] == [8]
 
 

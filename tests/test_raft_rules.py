@@ -285,3 +285,12 @@ FINE = {
 @pytest.mark.parametrize("rule", FINE)
 def test_a_right_raft_is_not_accused(rule: str) -> None:
     assert found(*FINE[rule]) == ""
+
+
+@pytest.mark.parametrize(("requests", "is_noted"), [(12, True), (3, False)])
+def test_a_node_that_waits_much_longer_than_its_timeout_is_noted(
+    requests: int, is_noted: bool
+) -> None:
+    """The requests of clients have reset its timer."""
+    notes = broken_rules(recorded(ask("n1", 1), ask("n1", 2), *[READING] * requests, ask("n1", 3)))
+    assert any("n1 heard no leader for " in note.text for note in notes) == is_noted

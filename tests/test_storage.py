@@ -173,7 +173,7 @@ def test_a_restarted_node_keeps_the_promise_that_its_leaders_lease_needs(tmp_pat
 
 def test_a_snapshot_replaces_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that starts from it knows the map, and which operations are done (section 8)."""
-    monkeypatch.setattr(raft, "LOG_SIZE", 5500)
+    monkeypatch.setattr(raft, "LOG_KEPT", 5500)
     member = Member(tmp_path / "data")
     member.hear("n0", **append(1, (0, 0), *range(1, 21)))
     member.hear("n0", **append(1, (20, 1)))
@@ -344,7 +344,7 @@ def test_what_a_node_keeps_is_limited_in_bytes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However many keys there are, and however much clients have read."""
-    monkeypatch.setattr(raft, "LOG_SIZE", 20_000)
+    monkeypatch.setattr(raft, "LOG_KEPT", 20_000)
     world = World()
     server = world.add("n1", lambda node: raft.Raft(node, raft.Storage(str(tmp_path))))
     world.init()

@@ -99,6 +99,7 @@ def player(titles: Sequence[str], rows: Sequence[Row], helps: str = "") -> str:
     if parting:
         summary = tag("summary", f"The {parting} steps until then, in both runs")
         steps[0] = tag("details", summary + steps[0])
+    if len(titles) > 1:
         steps[0] += tag("h3", "".join(tag("span", title) for title in titles))
     chosen = tag("style", f"{', '.join(choices)} {{ display: flex; }}")
     return chosen + tag("main", tag("div", stage, class_="stage") + "".join(steps))

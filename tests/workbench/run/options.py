@@ -237,9 +237,6 @@ class Options(Settings):
         "the same run; the binary must be a Python program that uses node.py")
     seed: int = option(type=partial(number, int), metavar="N",
         help="* seed of the random numbers; default: a random seed")
-    pdb: bool = option(action="store_true",
-        help="* with --simulate: open Python's debugger when a handler raises or a rule of Raft is "
-        "broken; breakpoint() in a node always does")
     constants: dict[str, float] = option(  # noqa: RUF009 (a field)
         type=constants, default={}, metavar="NAME=NUMBER,...",
         help="* with --simulate: override constants of the binary, for example CHUNK_BYTES=2000")
@@ -441,9 +438,8 @@ def _verify(given: argparse.Namespace) -> None:
     simulated = [name for name in given.nemesis if name in ONLY_SIMULATED]
     if simulated and not given.simulate:
         parser().error(f"--nemesis {','.join(simulated)} needs --simulate")
-    for name in ("constants", "pdb"):
-        if getattr(given, name) and not given.simulate:
-            parser().error(f"--{name} needs --simulate")
+    if given.constants and not given.simulate:
+        parser().error("--constants needs --simulate")
     for name, known in ("partition_kinds", KINDS), ("kill_targets", TARGETS):
         if not getattr(given, name):
             parser().error(f"--{name.replace('_', '-')} needs at least one of {', '.join(known)}")

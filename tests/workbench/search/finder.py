@@ -105,7 +105,7 @@ class Finder:
         self._order = order
         self._end = time.monotonic() + order.seconds
         self._given = replace(
-            order.given, test_count=1, availability=None, pdb=False, verbose=False,
+            order.given, test_count=1, availability=None, verbose=False,
             log_stderr=False, log_net_send=False, log_net_recv=False, notes=(), command=(),
             search=None, small=True, quiet=False,
         )  # fmt: skip

@@ -27,7 +27,7 @@ from . import progress, safety, traffic
 def broken_rules(record: Record) -> Iterator[Finding]:
     """Yields the first rule of the paper that a Raft breaks: the others may follow from it.
 
-    A Raft with other messages than the tutorial's gets a note in its place.
+    Notes tell what is odd, and that a Raft has other messages than the tutorial's.
     """
     try:
         messages = traffic.read(record)
@@ -38,3 +38,4 @@ def broken_rules(record: Record) -> Iterator[Finding]:
     first = min(breaches, key=lambda finding: finding.time or 0, default=None)
     if first and first.text != record.facts.broken:  # with --strict, it is the verdict's reason
         yield replace(first, severity=record.cause_or("warning"))
+    yield from progress.long_wait(record, messages)

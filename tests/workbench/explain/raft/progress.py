@@ -14,6 +14,7 @@ from ...run.record import Record
 from .traffic import Message, breach
 
 OFTEN = 10  # messages that show a habit, and no accident
+PATIENT = 5  # a wait that is so many times as long as another one is no chance
 STEADY = 1 / 4  # longest part of a silence in which the leader sent nothing to others either
 
 
@@ -98,3 +99,37 @@ def _no_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
                     "send each follower heartbeats, also while another one gets entries (section "
                     "5.2)", append.sent, sent,
                 )  # fmt: skip
+
+
+def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
+    """Notes that a node without a leader has waited much longer than at other times (5.2).
+
+    That breaks no rule, since a Raft may change its election timeout.
+    """
+    # By node: its campaigns, and the messages which show that it has reset its timer
+    resets, campaigns = defaultdict[str, list[Message]](list), set[tuple[int, str]]()
+    for message in messages:
+        campaign = message.term, message.sent.src
+        if message.kind == "request_vote" and campaign not in campaigns:
+            campaigns.add(campaign)
+        elif not (message.kind.startswith("append_entries") or message.body.get("vote_granted")):
+            continue
+        resets[message.sent.src].append(message)
+    waits = [(end.sent.sent - start.sent.sent, start, end) for sent in resets.values()
+             for start, end in pairwise(sent) if end.kind == "request_vote"]  # fmt: skip
+    timeouts = [wait for wait, start, _ in waits if start.kind == "request_vote"]
+    has_pre_votes = not all(message.kind for message in messages)
+    if not timeouts or has_pre_votes or any(life.changes(record.history)):
+        return
+    longest, start, end = max(waits, key=lambda wait: wait[0])
+    node, since, until = end.sent.src, start.sent.sent, end.sent.sent
+    count = sum(since < time < until
+                for sent in record.messages if sent.dest == node for time in sent.received)
+    if longest > PATIENT * min(timeouts) and count >= OFTEN:
+        yield Finding(
+            f"{node} heard no leader for {longest / SECOND:.1f} s before it asked for votes, and "
+            f"got {count:,} other messages meanwhile. The shortest election timeout was "
+            f"{min(timeouts) / SECOND:.1f} s.",
+            "In figure 2, only the leader's messages and a granted vote reset the election timer.",
+            "note", node, until, messages=(start.sent.id, end.sent.id),
+        )  # fmt: skip

@@ -61,6 +61,7 @@ class Debugger(pdb.Pdb):
     def interaction(self, *where: Any) -> None:
         loop = asyncio.get_running_loop()
         if Debugger.ended is loop:  # other nodes may reach a breakpoint before the run has ended
+            self.set_continue()  # else the thread would stay traced, and its turns have no limit
             return
         thread = Stepped.threads.get(threading.get_ident())
         nodes = {name: machine.node for name, machine in self._machines.items()}
@@ -77,11 +78,6 @@ class Debugger(pdb.Pdb):
         if Debugger.ended is loop:
             end = Interrupted("the user at a breakpoint")  # as Ctrl-C does: the results are written
             loop.call_exception_handler({"exception": end})
-
-    def post_mortem(self, error: BaseException) -> None:
-        self.message(f"\n{type(error).__name__}: {error}")
-        self.reset()
-        self.interaction(None, error.__traceback__)
 
     def do_quit(self, arg: str) -> bool | None:
         Debugger.ended = asyncio.get_running_loop()

@@ -77,7 +77,7 @@ class SimulatedNode:
     database survive it.
 
     `said(line)` is called for each line on stdout, `told(text)` for each line on stderr. `peers`
-    are all nodes by their ids, for the debugger. With --pdb it also opens when a handler raises.
+    are all nodes by their ids, for the debugger.
     """
 
     def __init__(
@@ -279,17 +279,9 @@ class SimulatedNode:
         if HOOK is not sys.__breakpointhook__ or "PYTHONBREAKPOINT" in os.environ:  # an IDE's
             HOOK(*args, **options)
         else:
-            self._debugger().set_trace(sys._getframe(1))
+            from .debugger import Debugger  # only now: pdb takes a while to load
 
-    def _look_into(self, error: BaseException | None) -> None:
-        """Opens the debugger where the error was raised, if the user wants that."""
-        if self._options.pdb and error:
-            self._debugger().post_mortem(error)
-
-    def _debugger(self) -> Any:
-        from .debugger import Debugger  # only now: pdb takes a while to load
-
-        return Debugger(os.path.dirname(self._argv[0]), self._peers)
+            Debugger(os.path.dirname(self._argv[0]), self._peers).set_trace(sys._getframe(1))
 
     def _connect(self, *args: Any, **options: Any) -> Database:
         database: Database = CONNECT(*args, **{**options, "factory": Database})
@@ -311,8 +303,6 @@ class SimulatedNode:
         self.log.write(line.encode(errors="replace") for line in lines)
         for line in lines:
             self._told(line)
-        if text.startswith("Traceback "):  # node.py has caught what a handler raised
-            self._look_into(sys.exc_info()[1])
 
     def _end(self, how: str) -> NoReturn:
         raise Aborted(f"{self.node_id} ended by itself with {how}", self.node_id)
