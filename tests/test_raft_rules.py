@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from simulated import simulate
 from terminal import ROOT
-from workbench.explain.raft import broken_rules, traffic
+from workbench.explain.raft import broken_rules, progress, traffic
 from workbench.files.edn import Keyword
 from workbench.files.history import Op
 from workbench.files.journal import Journal, Sent
@@ -288,9 +288,10 @@ def test_a_right_raft_is_not_accused(rule: str) -> None:
 
 
 @pytest.mark.parametrize(("requests", "is_noted"), [(12, True), (3, False)])
-def test_a_node_that_waits_much_longer_than_its_timeout_is_noted(
-    requests: int, is_noted: bool
+def test_a_node_that_gets_messages_and_does_not_campaign_is_noted(
+    requests: int, is_noted: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The requests of clients have reset its timer."""
-    notes = broken_rules(recorded(ask("n1", 1), ask("n1", 2), *[READING] * requests, ask("n1", 3)))
-    assert any("n1 heard no leader for " in note.text for note in notes) == is_noted
+    monkeypatch.setattr(progress, "LONG", 5)  # a message takes 2 ns here
+    notes = broken_rules(recorded(ask("n1", 1), *[READING] * requests, ask("n1", 2)))
+    assert any("n1 neither answered a leader " in note.text for note in notes) == is_noted

@@ -14,7 +14,7 @@ from ...run.record import Record
 from .traffic import Message, breach
 
 OFTEN = 10  # messages that show a habit, and no accident
-PATIENT = 5  # a wait that is so many times as long as another one is no chance
+LONG = 5 * SECOND  # more than the tutorial's longest election timeout
 STEADY = 1 / 4  # longest part of a silence in which the leader sent nothing to others either
 
 
@@ -102,34 +102,23 @@ def _no_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
 
 
 def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
-    """Notes that a node without a leader has waited much longer than at other times (5.2).
+    """Notes the longest time in which a voter had no leader, but did not campaign (5.2).
 
-    That breaks no rule, since a Raft may change its election timeout.
+    That breaks no rule, since a Raft may have a long election timeout.
     """
-    # By node: its campaigns, and the messages which show that it has reset its timer
-    resets, campaigns = defaultdict[str, list[Message]](list), set[tuple[int, str]]()
-    for message in messages:
-        campaign = message.term, message.sent.src
-        if message.kind == "request_vote" and campaign not in campaigns:
-            campaigns.add(campaign)
-        elif not (message.kind.startswith("append_entries") or message.body.get("vote_granted")):
-            continue
-        resets[message.sent.src].append(message)
-    waits = [(end.sent.sent - start.sent.sent, start, end) for sent in resets.values()
-             for start, end in pairwise(sent) if end.kind == "request_vote"]  # fmt: skip
-    timeouts = [wait for wait, start, _ in waits if start.kind == "request_vote"]
-    has_pre_votes = not all(message.kind for message in messages)
-    if not timeouts or has_pre_votes or any(life.changes(record.history)):
-        return
-    longest, start, end = max(waits, key=lambda wait: wait[0])
-    node, since, until = end.sent.src, start.sent.sent, end.sent.sent
-    count = sum(since < time < until
-                for sent in record.messages if sent.dest == node for time in sent.received)
-    if longest > PATIENT * min(timeouts) and count >= OFTEN:
+    voters = {message.sent.src for message in messages if message.kind == "request_vote"}
+    times = {voter: [record.facts.start] for voter in voters}  # when each took part
+    for sent in (message.sent for message in messages):
+        if sent.src in voters and sent.type.startswith(("request_vote", "append_entries")):
+            times[sent.src].append(sent.sent)
+    waits = [(end - start, end, voter) for voter in voters for start, end in pairwise(times[voter])]
+    wait, end, voter = max(waits, default=(0, 0, ""))
+    arrivals = [time for sent in record.messages if sent.dest == voter for time in sent.received]
+    count = sum(end - wait < time < end for time in arrivals)
+    if wait > LONG and count >= OFTEN and not any(life.changes(record.history)):
         yield Finding(
-            f"{node} heard no leader for {longest / SECOND:.1f} s before it asked for votes, and "
-            f"got {count:,} other messages meanwhile. The shortest election timeout was "
-            f"{min(timeouts) / SECOND:.1f} s.",
+            f"For {wait / SECOND:.1f} s, {voter} neither answered a leader nor asked for votes, "
+            f"while it got {count:,} other messages.",
             "In figure 2, only the leader's messages and a granted vote reset the election timer.",
-            "note", node, until, messages=(start.sent.id, end.sent.id),
+            "note", voter, end,
         )  # fmt: skip
