@@ -19,7 +19,7 @@ run:  ## run the tutorial's first test: one node, ten seconds
 	./maelstrom test -w lin-kv --bin raft.py --time-limit 10 --rate 10 --node-count 1 $(ARGS)
 
 test: $(INSTALLED)  ## run the tests
-	.venv/bin/python -m pytest -n auto $(ARGS)
+	.venv/bin/python -m pytest -n 3 --dist worksteal $(ARGS)
 
 check: $(INSTALLED)  ## run ruff and mypy --strict
 	.venv/bin/ruff check

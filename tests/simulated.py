@@ -9,9 +9,9 @@ from pathlib import Path
 from terminal import runnable
 from workbench.explain import explain
 from workbench.files.history import Op
-from workbench.run import options
+from workbench.run import command_line
 from workbench.run.record import Record
-from workbench.run.results import judge
+from workbench.run.results import judge_run
 from workbench.run.test import Run
 
 NODE = """\
@@ -39,7 +39,7 @@ def simulate(folder: Path, program: Path | str, words: str) -> Record:
     if isinstance(program, str):
         program = runnable(folder / "program.py", NODE.format(program))
     command = f"--bin {shlex.quote(str(program))} --simulate --seed 1 --node-count 1 {words}"
-    record = Record(options.parse(shlex.split(command)), folder)
+    record = Record(command_line.parse(shlex.split(command)), folder)
     Run(record).run()
     return record
 
@@ -56,5 +56,5 @@ def problems(run: Record) -> list[str]:
 
 def findings(run: Record) -> list[str]:
     """The findings on a run, as text."""
-    judge(run)
+    judge_run(run)
     return [str(one) for one in explain(run)]

@@ -26,16 +26,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.clock import Interrupted, dice, interruptible
+from workbench.explain.contradiction import sentence
 from workbench.explain.failures import in_logs
-from workbench.explain.listing import sentence
 from workbench.files.history import clients
-from workbench.run import options
+from workbench.run import command_line
+from workbench.run.arguments import CRASHED, Parser, count, number
 from workbench.run.console import RED, Console
 from workbench.run.options import Options
 from workbench.run.record import Record
 from workbench.run.test import Run
 from workbench.search import workers
-from workbench.search.small import failure, judged
+from workbench.search.small import failure, judge_with_rules
 from workbench.search.workers import Aside
 
 # Options of the runs. One of the words between | is chosen, and a word before ? half of the time.
@@ -113,7 +114,7 @@ def simulate(opts: Options) -> Outcome:
         run = Record(opts, folder)
         Run(run).run()
         complaints = [*in_logs(folder)]
-    verdict = judged(run)
+    verdict = judge_with_rules(run)
     types = [op.type for op in clients(run.history)]
     kind = why = ""
     if found := failure(run):
@@ -128,7 +129,7 @@ def simulate(opts: Options) -> Outcome:
 def outcome(binary: str, seed: int) -> Outcome:
     """Runs a seed. An exception of the bench is an outcome, too."""
     try:
-        return simulate(options.parse(words(seed, binary)))
+        return simulate(command_line.parse(words(seed, binary)))
     except Exception:
         return Outcome(seed, kind="bug in the bench", why=traceback.format_exc())
 
@@ -151,20 +152,20 @@ def on_dask(address: str) -> Executor:
 
 def main(argv: list[str]) -> int:
     """Runs the seeds; returns the exit status."""
-    p = options.Parser(prog="soak", description=__doc__, allow_abbrev=False)
+    p = Parser(prog="soak", description=__doc__, allow_abbrev=False)
     add = p.add_argument
-    add("--seeds", type=options.count, default=1000, metavar="N",
+    add("--seeds", type=count, default=1000, metavar="N",
         help="number of seeds; default: %(default)s")
-    add("--first", type=partial(options.number, int), default=0, metavar="SEED",
+    add("--first", type=partial(number, int), default=0, metavar="SEED",
         help="first seed; default: %(default)s")
     add("--bin", default="raft.py", metavar="FILE", help="binary to test; default: %(default)s")
-    add("--workers", type=options.count, default=0, metavar="N",
+    add("--workers", type=count, default=0, metavar="N",
         help="number of processes; default: one for each core")  # fmt: skip
     add("--dask", default="", metavar="ADDRESS",
         help="use the workers of a Dask scheduler, such as tcp://host:8786; they must have been "
         "started in a folder like this one, with PYTHONPATH=.:tests")
     given = p.parse_args(argv)
-    options.parse(words(given.first, given.bin))  # exits if the binary does not exist
+    command_line.parse(words(given.first, given.bin))  # exits if the binary does not exist
     console, failed = Console(), Counter[str]()  # failed seeds by kind of failure
     ran = operations = ok = stopped = 0
     start = shown = time.monotonic()
@@ -200,12 +201,12 @@ def main(argv: list[str]) -> int:
         console.print(f"Stopped by {interrupt}")
         stopped = 130
     except EOFError:  # the workers have told why
-        stopped = options.CRASHED
+        stopped = CRASHED
     aside.end()
     console.progress("")
     console.print(progress())
-    for kind, count in failed.most_common():
-        console.print(f"{count:>6} failed: {kind}", RED)
+    for kind, seeds in failed.most_common():
+        console.print(f"{seeds:>6} failed: {kind}", RED)
     if ran and not failed:
         console.print("No seed failed.")
     console.flush()

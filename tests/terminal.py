@@ -12,6 +12,7 @@ from typing import IO
 ROOT = Path(__file__).resolve().parents[1]
 ENVIRONMENT = {**os.environ, "MAELSTROM": "workbench"}
 ENVIRONMENT.pop("PYTHONUNBUFFERED", None)  # the harder case: the last flush may fail
+ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)  # else each command compiles the whole bench
 
 
 def maelstrom(

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from test_history import MISMATCH, events, written
+from test_files_history import MISMATCH, events, written
 from workbench import check
 from workbench.files.edn import Keyword
 from workbench.files.history import to_edn
@@ -260,5 +260,5 @@ def test_histories_of_other_recorders_are_read_or_told_what_to_rename(
 ) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text(text)
-    (found,) = check.judge(path)
+    (found,) = check.judge_path(path)
     assert found.verdict.valid is OTHERS[text][0] and OTHERS[text][1] in found.to_text(path)

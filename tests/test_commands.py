@@ -23,14 +23,15 @@ from workbench import check, explain
 from workbench.clock import MILLISECOND, SECOND
 from workbench.explain import page
 from workbench.explain.failures import in_logs
+from workbench.explain.summary import summary
 from workbench.files import edn, store
 from workbench.files.edn import Keyword
 from workbench.files.history import Op, read
 from workbench.files.life import State
-from workbench.run import options
-from workbench.run.console import GREEN, Console, Progress, summary
+from workbench.run import command_line
+from workbench.run.console import GREEN, Console, Progress
 from workbench.run.record import Record
-from workbench.run.results import judge, stats
+from workbench.run.results import judge_run, stats
 from workbench.run.test import Run
 
 RAFT = ["--bin", str(ROOT / "raft.py"), "--node-count", "1", "--seed", "1"]
@@ -74,7 +75,7 @@ def test_a_good_run_has_status_0_and_leaves_its_files(folder: Path) -> None:
     parts = ["timeline", "exceptions", "stats", "availability", "net", "workload", "valid?"]
     assert list(edn.loads(written)) == [*map(Keyword, parts)]
     assert [op.value for op in read(latest / "history.txt")] == [op.value for op in read(latest)]
-    (found,) = check.judge(latest)
+    (found,) = check.judge_path(latest)
     assert found.verdict.valid is True
 
 
@@ -189,11 +190,11 @@ def test_a_run_cut_short_is_at_best_unknown(
     words: list[str], whole: bool, cut: bool | None, folder: Path
 ) -> None:
     (folder / "node-logs").mkdir()
-    run = Record(options.parse([*SHORT[1:], *words]), folder)
+    run = Record(command_line.parse([*SHORT[1:], *words]), folder)
     Run(run).run()
-    assert judge(run).valid is whole
+    assert judge_run(run).valid is whole
     run.facts.cut_short = "cut short by SIGINT"
-    assert judge(run).valid is cut
+    assert judge_run(run).valid is cut
 
 
 def test_nodes_end_even_if_the_bench_is_killed(folder: Path) -> None:
@@ -228,7 +229,8 @@ def test_what_says_nothing_about_the_nodes_is_no_verdict(monkeypatch: pytest.Mon
 
 def test_the_verdict_is_printed_before_the_disk_is_found_to_be_full(folder: Path) -> None:
     status, out, said = maelstrom(
-        folder, *SHORT, prepare=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (1000, -1))
+        folder, *SHORT, prepare=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (1000, -1)),
+        PYTHONDONTWRITEBYTECODE="1",  # Python would leave half a file in its cache
     )
     assert status == 255 and out.endswith(GOOD)
     assert len(said) == 1 and said[0].endswith("history.edn: File too large")
@@ -316,7 +318,7 @@ def test_the_latest_run_is_found_where_no_link_can_be_made(
     monkeypatch.setattr(Path, "symlink_to", refuse)
     for workload in ("lin-kv", "echo"):
         run = store.make(workload)
-        Record(options.parse(RAFT), run, [Op(0, "invoke", "echo", "x", 0, 0)]).write()
+        Record(command_line.parse(RAFT), run, [Op(0, "invoke", "echo", "x", 0, 0)]).write()
         store.link(run)
     assert not (folder / "store" / "latest").exists()
     assert store.find(Path("store/lin-kv/latest/history.edn")).parent.parent.name == "lin-kv"
@@ -404,7 +406,7 @@ def history(*operations: tuple[str, str, int, int]) -> list[Op]:
 
 def test_the_progress_counts_operations_and_shows_the_latest_median() -> None:
     ops = history(("read", "ok", 0, 900), ("read", "fail", 0, 1), ("read", "info", 0, 1))
-    record = Record(options.parse(RAFT), Path(), ops)
+    record = Record(command_line.parse(RAFT), Path(), ops)
     progress = Progress(record)
     assert progress.line(SECOND, "") == "1 of 60 s, 3 operations, 33% ok, 3.0/s, 900 ms"
     ops += history(("read", "ok", 1900, 1902), ("read", "ok", 1900, 1930), ("read", "ok", 0, 1950))

@@ -1,297 +1,40 @@
-"""Raft's rules are judged from messages: here from short lists of them, written by hand."""
+"""Each rule of the Raft paper holds in tutorial.py and raft.py, and is needed: see rules.py."""
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
-from typing import Any
+from types import ModuleType
 
 import pytest
-from simulated import simulate
-from terminal import ROOT
-from workbench.explain.raft import broken_rules, progress, traffic
-from workbench.files.edn import Keyword
-from workbench.files.history import Op
-from workbench.files.journal import Journal, Sent
-from workbench.run import options
-from workbench.run.record import Record
+import why
+from rules import RULES, Rule
+from scene import Scene, Step
 
-Said = tuple[str, str, dict[str, Any]]  # source, destination and body
+PROGRAMS = [(rule, program) for rule in RULES for program in rule.changes]
 
 
-def ask(src: str, term: int, last: tuple[int, int] = (0, 0), dest: str = "n2") -> Said:
-    """A candidate asks for a vote. `last` are the term and the index of its last entry."""
-    log = {"last_log_term": last[0], "last_log_index": last[1]}
-    return src, dest, {"type": "request_vote", "term": term, "candidate_id": src, **log}
-
-
-def vote(src: str, dest: str, term: int, **more: Any) -> Said:
-    return src, dest, {"type": "request_vote_res", "term": term, "vote_granted": True} | more
-
-
-def append(
-    src: str, term: int, prev: tuple[int, int] = (0, 0), entries: tuple[int, ...] = (),
-    dest: str = "n2",
-) -> Said:  # fmt: skip
-    """A leader sends entries of these terms, after the previous one. The last one is a client's."""
-    new: list[dict[str, Any]] = [{"term": one, "op": None} for one in entries]
-    if new:
-        new[-1] |= {"client": "c9", "op": WRITE}
-    return src, dest, {
-        "type": "append_entries", "term": term, "leader_id": src, "prev_log_term": prev[0],
-        "prev_log_index": prev[1], "leader_commit": 0, "entries": new,
-    }  # fmt: skip
-
-
-def ack(src: str, dest: str, term: int, success: bool = True, **more: Any) -> Said:
-    """Answers the last append."""
-    return src, dest, {"type": "append_entries_res", "term": term, "success": success} | more
-
-
-def answer(src: str, type: str, **more: Any) -> Said:
-    return src, "c9", {"type": type, "in_reply_to": 5, **more}
-
-
-WRITE = {"type": "write", "key": 1, "value": 2, "msg_id": 5}
-KILL: Said = "", "n2", {}  # in a list of messages: n2 is killed, and starts again
-
-
-# Harmless messages, so that each run has all that a Raft sends
-ALL = [vote("n9", "n8", 0), append("n8", 0), ack("n9", "n8", 0)]
-
-
-def found(*said: Said) -> str:
-    """The sentence on these messages; "" if they break no rule."""
-    return "\n".join(str(rule) for rule in broken_rules(recorded(*said)) if rule.severity != "note")
-
-
-def recorded(*said: Said) -> Record:
-    """A run with these messages, which arrive at once."""
-    messages, history, ids = list[Sent](), list[Op](), dict[tuple[str, str], int]()
-    for time, (src, dest, body) in enumerate([*said, *ALL]):
-        if not src:
-            started = {dest: Keyword("started")}
-            history.append(Op("nemesis", "info", "stop-kill", started, 2 * time, len(history)))
-            continue
-        if body["type"] in ("request_vote", "append_entries"):
-            ids[src, dest] = time
-            body = {"msg_id": time} | body
-        elif body["type"].endswith("_res"):
-            body = {"in_reply_to": ids.get((dest, src))} | body
-        what = body["type"], json.dumps(body), [2 * time + 1]
-        more = body.get("msg_id"), body.get("in_reply_to")
-        messages.append(Sent(len(messages), src, dest, 2 * time, *what, *more))
-    nodes = "5" if any(src == "n4" for src, *_ in said) else "3"
-    words = ["--bin", str(ROOT / "raft.py"), "--node-count", nodes]
-    return Record(options.parse(words), Path(), history, Journal(messages))
-
-
-# n1 leads term 1, and n2 has its entries 1 and 2. Then n0 leads term 2.
-BEGIN = [ask("n1", 1), vote("n2", "n1", 1), append("n1", 1, entries=(1, 1)), ack("n2", "n1", 1)]
-NEXT = [ask("n0", 2, (1, 2)), vote("n2", "n0", 2), append("n0", 2, (1, 2), (2,))]
-CLIENT: Said = "c9", "n1", WRITE
-READING: Said = "c8", "n1", {"type": "read", "key": 1, "msg_id": 6}
-READ_OK: Said = "n1", "c8", {"type": "read_ok", "value": 2, "in_reply_to": 6}
-REFUSED = [append("n1", 1, (1, 2), (1,)), ack("n2", "n1", 1, success=False)]
-TO_OTHERS = [append("n1", 1, entries=(1, 1), dest="n0")] * 12
-
-BROKEN = {
-    "n2 voted twice in term 1, for n1 and for n0\n": [
-        ask("n1", 1), ask("n0", 1), vote("n2", "n1", 1), vote("n2", "n0", 1),
-    ],
-    "n2 voted twice in term 1, for itself and for n0\n": [
-        ask("n2", 1, dest="n1"), ask("n0", 1), vote("n1", "n2", 1), append("n2", 1, dest="n1"),
-        vote("n2", "n0", 1),
-    ],
-    "n2 voted twice in term 1, for n1 and for n0; it was killed in between": [
-        ask("n1", 1), ask("n0", 1), vote("n2", "n1", 1), KILL, vote("n2", "n0", 1),
-    ],
-    "n1 and n0 both lead term 1\n": [
-        ask("n1", 1), vote("n2", "n1", 1), append("n1", 1), append("n0", 1),
-    ],
-    "n0 leads term 2, but only n0 had voted for it, and n1 may vote, too\n": [
-        *BEGIN, ask("n0", 2, (1, 2)), append("n0", 2, (1, 2)),
-    ],
-    "n2 voted for n0, whose log is behind: it ended with entry 1 of term 1, and n2 had entry 2": [
-        *BEGIN, ask("n0", 2, (1, 1)), vote("n2", "n0", 2),
-    ],
-    "n2 had entry 2 of term 1, but when it asked for votes its log ended with entry 0 of term": [
-        *BEGIN, KILL, ask("n2", 2, dest="n0"),
-    ],
-    "n1 and n0 have the same entry 3 of term 3, but before it one of term 1, and one of term": [
-        *BEGIN, ask("n1", 3, (1, 2)), vote("n2", "n1", 3), append("n1", 3, (1, 2), (3,)),
-        ask("n0", 4, (3, 3)), vote("n2", "n0", 4), append("n0", 4, (2, 2), (3,)),
-    ],
-    "n2 had entry 2 of term 1, but refused what comes after it\n": [
-        *BEGIN, append("n1", 1, (1, 2), (1,)), ack("n2", "n1", 1, success=False),
-    ],
-    "n2 had entry 2 of term 1, but refused what comes after it; in between, it got a message": [
-        *BEGIN, append("n1", 1, entries=(1,)), *REFUSED,
-    ],
-    "n1 sent entry 2 of term 1, and then said that it is of term 0\n": [
-        *BEGIN, append("n1", 1, (0, 2), (1,)),
-    ],
-    "n1 told c9 that its operation was done too early: it is entry 1 of term 2, and only n1": [
-        CLIENT, ask("n0", 1, dest="n1"), ask("n1", 2), vote("n2", "n1", 2),
-        append("n1", 2, entries=(2,)), answer("n1", "write_ok"),
-    ],
-    "n1 told c9 that its operation was done too early: it is entry 2 of term 1, and a": [
-        CLIENT, *BEGIN[:-1], ask("n0", 2), ask("n2", 2, (1, 2), "n1"), ask("n1", 3, (1, 2)),
-        vote("n2", "n1", 3), append("n1", 3, (1, 2)), ack("n2", "n1", 3), answer("n1", "write_ok"),
-    ],
-    "n1 told c9 that its operation was done, but n0, which leads term 2, has entry 2 of term": [
-        CLIENT, *BEGIN, answer("n1", "write_ok"), ask("n0", 2), vote("n4", "n0", 2),
-        append("n0", 2, entries=(2, 2), dest="n4"),
-    ],
-    "n1 answered a read of c8, but no message can have told it of the write that n0 had done": [
-        *BEGIN, *NEXT, ("c9", "n0", WRITE), ack("n2", "n0", 2), answer("n0", "write_ok"),
-        READING, READ_OK,
-    ],
-    "n1 tried 10 times to send what comes after entry 2, and n2 refused it each time\n": [
-        *BEGIN[:2], *REFUSED * 10,
-    ],
-    "n1 sent n2 prev_log_index -1, but the logs begin at 0\n": [*BEGIN, append("n1", 1, (1, -1))],
-    "n1 led term 1, but sent n2 nothing for 0.0 s, while it sent others 12 messages; then n2": [
-        *BEGIN, *TO_OTHERS, ask("n2", 2, (1, 2), "n1"),
-    ],
-}  # fmt: skip
-
-
-@pytest.mark.parametrize("sentence", BROKEN)
-def test_a_broken_rule_is_told(sentence: str) -> None:
-    assert found(*BROKEN[sentence]).startswith(sentence)
-
-
-FOREIGN: dict[str, tuple[str, dict[str, Any]]] = {  # a type of message, and its other fields
-    "the tutorial's append_entries has no field group": ("append_entries", {"group": 7}),
-    "the tutorial's request_vote has no field is_pre": ("request_vote", {"is_pre": True}),
-    "append_entries names another node than its sender": ("append_entries", {"leader_id": "n7"}),
-    "the prev_log_term of append_entries is no integer": ("append_entries", {"prev_log_term": ""}),
-    "the entries of append_entries are no list": ("append_entries", {"entries": 7}),
-    "the tutorial has no message pre_vote": ("request_vote", {"type": "pre_vote"}),
-}
-
-
-@pytest.mark.parametrize("why", FOREIGN)
-def test_a_raft_with_other_messages_is_told_once_that_it_is_not_judged(why: str) -> None:
-    type, fields = FOREIGN[why]
-    said = [*BEGIN, append("n0", 1)]  # two nodes lead term 1
-    said = [(src, to, body | fields if body["type"] == type else body) for src, to, body in said]
-    (note,) = broken_rules(recorded(*said, ask("n7", 0, dest="n6")))
-    assert (note.severity, note.text) == ("note", f"Raft's rules were not judged: {why}.")
-
-
-@pytest.mark.parametrize("program", ["raft.py", "tests/nodes/tutorial.py"])
-def test_the_messages_and_entries_of_our_own_rafts_are_read(program: str, tmp_path: Path) -> None:
-    """Else a change of their fields would silence the rules, and the soak would see less."""
-    run = simulate(tmp_path, ROOT / program, "-w lin-kv --node-count 3 --time-limit 6")
-    appends = [message for message in traffic.read(run) if message.kind == "append_entries"]
-    assert any(append.body["entries"] for append in appends)
-    assert all(len(append.log) == 1 + len(append.body["entries"]) for append in appends)
-
-
-def test_an_excerpt_of_a_message_says_nothing() -> None:
-    """An excerpt may be JSON, too, with the middle cut out."""
-    one = Sent(0, "n0", "n1", 0, "append_entries", '{"term": 1, "a": "…"}', is_whole=False)
-    assert one.content == {}
-
-
-FINE = {
-    "a vote may be given again": [ask("n1", 1), vote("n2", "n1", 1), vote("n2", "n1", 1)],
-    "a candidate may vote for another one, if it does not need its own vote": [
-        ask("n2", 1, dest="n1"), ask("n0", 1), vote("n2", "n0", 1), vote("n1", "n2", 1),
-    ],
-    "a vote of an earlier term may come late": [
-        ask("n1", 1), ask("n0", 2), vote("n2", "n0", 2), vote("n2", "n1", 1),
-    ],
-    "an answer may have the node's own term": [
-        ask("n1", 1), ask("n0", 2), vote("n2", "n1", 2, in_reply_to=0), vote("n2", "n0", 2),
-    ],
-    "a later leader may take entries out of a log": [
-        vote("n0", "n1", 1), *BEGIN, ask("n3", 2), vote("n4", "n3", 2), vote("n0", "n3", 2),
-        append("n3", 2), ask("n3", 3), vote("n2", "n3", 3),
-    ],
-    "a snapshot may be in place of entries": [
-        *BEGIN, ("n1", "n2", {"type": "install_snapshot", "term": 1}),
-        ask("n2", 2, (0, 0), "n0"),
-    ],
-    "what it has not acknowledged, a killed node may lose": [
-        ask("n2", 1, (1, 4), "n0"), KILL, ask("n2", 2, (1, 3), "n0"),
-    ],
-    "an index may be greater by one in a request for votes": [
-        ask("n1", 1, (0, 1)), *BEGIN[1:], ask("n0", 2, (1, 3)), vote("n2", "n0", 2),
-    ],
-    "it may also be less, and the first append may begin at the last entry": [
-        ask("n1", 1, (0, -1)), *BEGIN[1:], ask("n0", 2, (1, 1)), vote("n2", "n0", 2),
-        append("n0", 2, (1, 1), (1, 2)), ack("n2", "n0", 2, next_index=4), ask("n2", 3, (2, 2)),
-    ],
-    "a follower may take a part of the entries": [
-        *BEGIN[:-1], ack("n2", "n1", 1, match_index=1), append("n1", 1, (1, 2)),
-        ack("n2", "n1", 1, success=False), ask("n2", 2, (1, 1), "n0"),
-    ],
-    "a follower must refuse an entry after one of another term": [
-        ask("n1", 2), vote("n2", "n1", 2), append("n1", 2, entries=(1,)), ack("n2", "n1", 2),
-        append("n1", 2, (2, 2), (2,)), ack("n2", "n1", 2, success=False),
-    ],
-    "a follower may say why it refuses": [
-        *BEGIN, append("n1", 1, (1, 2), (1,)), ack("n2", "n1", 1, success=False, why="busy"),
-    ],
-    "a follower may answer each heartbeat alike": [
-        *BEGIN, append("n1", 1, (1, 2)), ack("n2", "n1", 1, success=False),
-    ],
-    "some nodes may have no vote": [
-        ask("n4", 1, dest="n1"), vote("n1", "n4", 1), CLIENT, ask("n1", 2), vote("n2", "n1", 2),
-        append("n1", 2, entries=(2,)), ack("n2", "n1", 2), answer("n1", "write_ok"),
-    ],
-    "an acknowledgement may be a message of another kind": [
-        CLIENT, ask("n0", 1, dest="n1"), ask("n1", 2), vote("n2", "n1", 2),
-        append("n1", 2, entries=(2,)), ("n2", "n1", {"type": "stored", "term": 2}),
-        answer("n1", "write_ok"),
-    ],
-    "what every node has is committed, of any term": [
-        CLIENT, *BEGIN[:-1], ask("n0", 2, dest="n1"), ask("n1", 3, (1, 2)), vote("n2", "n1", 3),
-        append("n1", 3, (1, 2)), append("n1", 3, (1, 2), dest="n0"), ack("n2", "n1", 3),
-        ack("n0", "n1", 3), answer("n1", "write_ok"),
-    ],
-    "a node that has heard of the next leader, in whatever words, may ask it for the answer": [
-        *BEGIN, *NEXT, ("c9", "n0", WRITE), ack("n2", "n0", 2), answer("n0", "write_ok"),
-        ("n0", "n1", {"type": "hello"}), READING, READ_OK,
-    ],
-    "a leader may have a lease, until the next one writes": [
-        *BEGIN, *NEXT, READING, READ_OK,
-    ],
-    "a leader may need some refusals until it goes back": [
-        *BEGIN[:2], *[*REFUSED * 9, append("n1", 1, (1, 1), (1,)), REFUSED[1]] * 3,
-    ],
-    "a leader may send a snapshot in place of earlier entries": [
-        *BEGIN[:2], *[*REFUSED, ("n1", "n2", {"type": "install_snapshot", "term": 1})] * 12,
-    ],
-    "many messages may be under way when the first one is refused": [
-        *BEGIN[:2], *REFUSED[:1] * 12,
-        *[ack("n2", "n1", 1, success=False, in_reply_to=2 + number) for number in range(12)],
-    ],
-    "a leader may wait for the answer to its last message": [
-        *BEGIN, append("n1", 1, (1, 2)), *TO_OTHERS, ask("n2", 2, (1, 2), "n1"),
-    ],
-    "a node that was killed may campaign at once": [
-        *BEGIN, *TO_OTHERS, KILL, ask("n2", 2, (1, 2), "n1"),
-    ],
-    "a leader may stall after a burst of messages": [
-        *BEGIN, *TO_OTHERS, *[READING] * 12, ask("n2", 2, (1, 2), "n1"),
-    ],
-}  # fmt: skip
-
-
-@pytest.mark.parametrize("rule", FINE)
-def test_a_right_raft_is_not_accused(rule: str) -> None:
-    assert found(*FINE[rule]) == ""
-
-
-@pytest.mark.parametrize(("requests", "is_noted"), [(12, True), (3, False)])
-def test_a_node_that_gets_messages_and_does_not_campaign_is_noted(
-    requests: int, is_noted: bool, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("rule", "program"), PROGRAMS, ids=[f"{rule.title}-{one.__name__}" for rule, one in PROGRAMS]
+)
+def test_a_scenario_ends_well_with_its_rule_and_as_the_rule_says_without(
+    rule: Rule, program: ModuleType, tmp_path: Path
 ) -> None:
-    """The requests of clients have reset its timer."""
-    monkeypatch.setattr(progress, "LONG", 5)  # a message takes 2 ns here
-    notes = broken_rules(recorded(ask("n1", 1), *[READING] * requests, ask("n1", 2)))
-    assert any("n1 neither answered a leader " in note.text for note in notes) == is_noted
+    assert not breaches(rule.run(tmp_path / "with", program))
+    steps = breaches(rule.run(tmp_path / "without", program, has_rule=False))
+    assert steps
+    if program is rule.program:  # the one on the page
+        assert (steps[0].breaks, str(steps[-1])) == (rule.breaks, f"The client {rule.sees}")
+
+
+def breaches(scene: Scene) -> list[Step]:
+    """The steps that break a property."""
+    return [step for step in scene.steps if step.breaks]
+
+
+def test_each_rule_has_a_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(why, "FOLDER", tmp_path / "why")
+    why.main()
+    assert len([*(tmp_path / "why").iterdir()]) == len(RULES) + 1
+    text = (tmp_path / "why" / "a_follower_keeps_its_promise.html").read_text()
+    assert "n2 refused to vote for n3: it has promised to vote for nobody" in text
+    assert "The client read that there is no x, but x was 1" in text

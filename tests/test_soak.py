@@ -60,7 +60,7 @@ def test_dask_workers_run_the_seeds_even_if_one_of_them_is_killed(
 
 def test_ctrl_c_ends_all_workers(tmp_path: Path, mutant: Path) -> None:
     begun = soak(tmp_path, "--bin", mutant, "--seeds", 100_000)
-    assert begun.stdout and begun.stdout.readline().startswith("seed ")
+    assert begun.stdout and begun.stdout.readline()  # a seed that has failed, or the progress
     begun.send_signal(signal.SIGINT)
     out, _ = begun.communicate()  # the workers hold its stdout open, so they have ended, too
     assert begun.returncode == 130, out

@@ -18,7 +18,8 @@ from .files import edn, store
 from .files.finding import Finding
 from .files.history import shorten
 from .judge.verdict import VERDICTS, Verdict
-from .run import options
+from .run import command_line, options
+from .run.arguments import CRASHED
 from .run.console import GREEN, RED, YELLOW, Console
 from .run.options import Options
 from .run.record import Record
@@ -36,7 +37,7 @@ LAST_LINES = {
 
 def test(argv: list[str]) -> int:
     """Runs --test-count tests, up to the first that is not valid; returns the exit status."""
-    opts = options.parse(argv)
+    opts = command_line.parse(argv)
     status = 0
     for number in range(opts.test_count):
         if status := run(options.numbered(opts, number)):
@@ -57,7 +58,7 @@ def run(opts: Options) -> int:
     Run(record, console, None if opts.simulate else search.beside).run()
     console.info("workbench", "analyzing the history...")
     try:
-        verdict = small.judged(record)
+        verdict = small.judge_with_rules(record)
     except (AttributeError, TypeError, ValueError):
         if opts.operations:
             return fail(f"--operations has a value that {opts.workload} cannot judge")
@@ -73,7 +74,7 @@ def run(opts: Options) -> int:
     is_valid = verdict.valid and not (best and opts.strict)
     status, colour, last_line = LAST_LINES[is_valid]
     if crash := record.facts.crash:
-        status, colour = options.CRASHED, RED
+        status, colour = CRASHED, RED
         last_line = f"{ABORTED}{crash.splitlines()[0].partition(';')[0]}"
     elif record.facts.cut_short and is_valid is None:
         last_line = "The test was cut short."
@@ -161,7 +162,7 @@ def fail(why: str) -> int:
     """Prints in one line why there is no verdict; returns the exit status."""
     with contextlib.suppress(OSError):
         print(f"maelstrom: {why}", file=sys.stderr)
-    return options.CRASHED
+    return CRASHED
 
 
 if __name__ == "__main__":

@@ -35,10 +35,9 @@ from .judge.consistency import model_name
 from .judge.linearizable import first_values
 from .judge.register import BUDGET, MISMATCHED, NOTHING, Assumptions
 from .judge.verdict import UNKNOWN, VALID, VERDICTS, Verdict, get, invalid_parts, merge, reason
+from .run.arguments import Parser, count, models
 from .run.console import Console
-from .run.options import Parser, count, models
-from .run.workloads import DEFAULT, WORKLOADS, fitting
-from .run.workloads import judge as judge_history
+from .run.workloads import DEFAULT, WORKLOADS, fitting, judge_history
 from .run.workloads.workload import Settings
 
 VALUES_TRIED = 5  # first values of a register that are tried for an invalid history
@@ -118,7 +117,7 @@ class Judgement:
         )
 
 
-def judge(path: Path, wishes: Wishes = Wishes()) -> Iterator[Judgement]:
+def judge_path(path: Path, wishes: Wishes = Wishes()) -> Iterator[Judgement]:
     """Yields the verdict on each history of a path.
 
     The folder of a run names its workload. The history of a folder that does not, or of a file, is
@@ -194,7 +193,7 @@ def _conditions(
     name: str, ops: list[Op], settings: Settings, valid: bool | None
 ) -> Iterator[str]:
     """Yields the other assumptions on registers that would change the verdict, as options."""
-    if valid is None or not WORKLOADS[name].assumes:
+    if valid is None or not WORKLOADS[name].is_linearizable:
         return
     given = settings.assumptions
 
@@ -293,7 +292,7 @@ def main(argv: list[str]) -> int:
     verdicts = set()
     for path in args.path:
         console.working(f"judging {path}")
-        for found in judge(store.find(path), wishes):
+        for found in judge_path(store.find(path), wishes):
             verdicts.add(found.verdict.valid)
             console.print(found.to_json(path) if args.json else found.to_text(path))
             console.flush()

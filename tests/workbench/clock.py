@@ -50,6 +50,14 @@ class Aborted(Stop):
     """The run cannot go on, so there is no verdict."""
 
 
+def milliseconds(ns: float) -> str:
+    """Formats a time in ms with about three digits."""
+    number = ns / MILLISECOND
+    if number >= 100:
+        return f"{number:,.0f}"
+    return f"{number:.3g}" if number >= 1 else f"{number:.2f}"
+
+
 def dice(seed: int, name: str) -> random.Random:
     """Returns a random generator for one part of a run, independent of the other parts'."""
     return random.Random(f"{seed} {name}")

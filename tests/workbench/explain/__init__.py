@@ -15,9 +15,9 @@ from pathlib import Path
 from ..clock import Interrupted
 from ..files import store
 from ..files.finding import SEVERITIES, Finding
-from ..run.console import summary
 from ..run.record import Record
 from . import failures, notes, raft, reasons, requests
+from .summary import summary
 
 Look = Callable[[Record], Iterator[Finding]]
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -12,13 +11,12 @@ from ..clock import SECOND
 from ..files.edn import Keyword
 from ..files.finding import Finding
 from ..files.history import Op, clients
-from ..files.journal import Body, Sent
+from ..files.journal import Body, shown
 from ..judge.verdict import Results, get, invalid_parts
 from ..run.client import ERRORS, INDETERMINATE, MALFORMED, NET_TIMEOUT
-from ..run.nodes.advice import CHOOSE, shown, wanted
 from ..run.record import Record
 from ..run.results import ABORTED
-from ..run.workloads.workload import UNJUDGED
+from ..run.workloads import UNJUDGED, wanted
 
 TIMED_OUT = (NET_TIMEOUT, f"{INDETERMINATE}Client read timeout")
 MOST = 4  # reasons that are told
@@ -70,12 +68,11 @@ def never_ok(record: Record) -> Iterator[Finding]:
         own, which = [op for op in events if f in ("", op.f)], f"{f} operation".strip()
         calls = (record.last_call_of(op) for op in own if op.type in ("fail", "info"))
         asked = next((call.request for call in calls if call and call.request.content), None)
-        reply = f"{_example(record, asked)}, to {asked.shown}" if asked else ""
+        reply = asked and f"{wanted(asked.content, record.options.workload)}, to {asked.shown}"
         so = "was ok, so the test cannot be valid" if record.facts.end else "has been ok yet"
         yield Finding(
             f"No {which} {so}: {_ends(record, own)}.",
-            reply and f"The reply that is wanted: {reply}",
-            "reason", operations=tuple(op.index for op in own[:2]),
+            reply or "", "reason", operations=tuple(op.index for op in own[:2]),
         )  # fmt: skip
     if was_ok and record.results and get(record.results, "availability", "valid?") is not True:
         part = get(record.results, "availability", "ok-fraction") or 0
@@ -127,15 +124,6 @@ def _open(events: Sequence[Op]) -> str:
     known = ", ".join(f"{code} ({name})" for code, (name, is_definite) in ERRORS.items()
                       if is_definite and code >= 11)  # fmt: skip
     return f"After such a code an operation may have been done. These codes exclude that: {known}"
-
-
-def _example(record: Record, asked: Sent) -> str:
-    """Returns the reply to such a request in the description of the workload, if there is one."""
-    told = sys.modules[record.workload.__module__].__doc__ or ""
-    found = re.search(rf'^ +(\{{"type": "{re.escape(asked.type)}_ok", .*\}})$', told, re.MULTILINE)
-    if not found or asked.type not in CHOOSE:
-        return wanted(asked.content)
-    return f'{found[1][:-1]}, "in_reply_to": {asked.msg_id}}}, for example'
 
 
 def _ends(record: Record, events: Sequence[Op]) -> str:

@@ -10,13 +10,19 @@ from ..clock import MILLISECOND, SECOND
 from ..files import life
 from ..files.finding import Finding
 from ..files.history import clients
+from ..files.journal import shown
 from ..run.client import renamed
-from ..run.nodes.advice import FLUSH, shown, wanted
 from ..run.record import Call, Record, Unanswered
 from ..run.services import TYPES
+from ..run.workloads import wanted
 
 ANOTHER = re.compile("current value (.*) is not (.*)")  # the text of error 22
 LOOKED_AT = 300 * MILLISECOND  # a process may have read something so long before the bench saw it
+# Advice on flushing stdout, which these languages buffer if it is a pipe.
+FLUSH = (
+    "(Python: print(text, flush=True), Go: writer.Flush(), Java: out.flush(), Ruby: $stdout.sync = "
+    "true, Perl: $| = 1, C: fflush(stdout))"
+)
 
 
 def before_init(record: Record) -> Iterator[Finding]:
@@ -142,7 +148,7 @@ def _unsent(record: Record, late: Unanswered, call: Call) -> Finding | None:
         or f"{node} src" in record.facts.live  # it sent under other names
     ):
         why = f"nothing has come from its stdout. Answer init, and flush stdout {FLUSH}"
-        remedy = f"The reply that is wanted: {wanted(asked.content)}"
+        remedy = wanted(asked.content)
     else:
         return None
     text = f"A request to {node} was not answered: {why}"

@@ -35,6 +35,11 @@ SHOWN = 300  # characters of a body in a sentence
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
 
 
+def shown(value: Any) -> str:
+    """Writes a message, or a part of one, for a sentence."""
+    return shorten(_encode(value), SHOWN)
+
+
 @dataclass(slots=True)
 class Sent:
     """A message of the journal."""

@@ -230,7 +230,7 @@ class Evidence:
     old: Sequence[Finding] = ()  # such faults that only count if transactions follow real time
 
 
-def judge(
+def decide(
     ops: Sequence[Op], analyse: Callable[[Sequence[Op]], Evidence], models: Sequence[str],
     registers: bool = False,
 ) -> Verdict:  # fmt: skip

@@ -218,11 +218,11 @@ class Search(History):
         """
         for f in ("poll", "send"):
             for event in self.done:
-                for key, pairs in event.messages(f).items():
+                for key, pairs in event.of_kind(f).items():
                     for (_, before), (_, after) in pairwise(pairs):
                         yield [event], f, key, before, after
             for last, event, key in self._successions(f):
-                ended, begins = last.messages(f)[key], event.messages(f)[key]
+                ended, begins = last.of_kind(f)[key], event.of_kind(f)[key]
                 if ended and begins:
                     yield [last, event], f, key, ended[-1][1], begins[0][1]
 
@@ -240,7 +240,7 @@ class Search(History):
             event = self.by_index.get(op.index)
             if event is None or (op.type == "fail" and f == "send"):
                 continue
-            for key in event.messages(f):
+            for key in event.of_kind(f):
                 if key in last:
                     yield last[key], event, key
                 if op.type == "ok" or f == "send":

@@ -37,7 +37,7 @@ class Event:
     def polls(self) -> Iterator[tuple[Key, Message]]:
         return ((key, message) for key, pairs in self.polled.items() for _, message in pairs)
 
-    def messages(self, f: str) -> Messages:
+    def of_kind(self, f: str) -> Messages:
         """Returns the messages that the event polls (for "poll"), or sends."""
         return self.polled if f == "poll" else self.sent
 

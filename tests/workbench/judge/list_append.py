@@ -34,7 +34,7 @@ from ..files.edn import Symbol
 from ..files.history import HistoryError, Op
 from .clojure import in_list_order
 from .cycles import RW, WR, WW, Graph
-from .elle import Anomaly, Evidence, Versions, anomaly, judge, without_cycle
+from .elle import Anomaly, Evidence, Versions, anomaly, decide, without_cycle
 from .transactions import Transactions, Txn, show, transactions
 from .verdict import Verdict, mistyped
 
@@ -44,7 +44,7 @@ List = tuple[Element, ...]
 
 
 def check(ops: Sequence[Op], models: Sequence[str] = ("strict-serializable",)) -> Verdict:
-    return judge(ops, analyse, models)
+    return decide(ops, analyse, models)
 
 
 def analyse(ops: Sequence[Op]) -> Evidence:

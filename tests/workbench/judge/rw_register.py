@@ -43,7 +43,7 @@ from typing import Any
 from ..files.finding import Finding
 from ..files.history import HistoryError, Op
 from .cycles import RW, WR, WW, Graph, components
-from .elle import Anomaly, Evidence, Versions, anomaly, judge, without_cycle
+from .elle import Anomaly, Evidence, Versions, anomaly, decide, without_cycle
 from .transactions import Transactions, Txn, external, show, transactions
 from .verdict import Verdict, at, mistyped, warning
 
@@ -52,7 +52,7 @@ Value = Any
 
 
 def check(ops: Sequence[Op], models: Sequence[str] = ("strict-serializable",)) -> Verdict:
-    return judge(ops, analyse, models, registers=True)
+    return decide(ops, analyse, models, registers=True)
 
 
 def analyse(ops: Sequence[Op]) -> Evidence:

@@ -1,25 +1,20 @@
-"""Shows a run in the terminal: Jepsen's log lines, a progress line, and a table at the end."""
+"""Shows a run in the terminal: Jepsen's log lines, and a progress line."""
 
 from __future__ import annotations
 
-import math
 import os
 import shutil
 import sys
-from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Sequence
+from collections import Counter, deque
 from datetime import datetime, timezone
+from statistics import median_low
 
-from ..clock import MILLISECOND, SECOND
-from ..files.edn import Keyword
-from ..files.history import OUTCOMES, Op, Operation, clients, operations, paired, shorten, to_txt
+from ..clock import SECOND, milliseconds
+from ..files.history import Op, paired, shorten, to_txt
 from ..files.life import leader
-from ..judge.verdict import Results, get
 from .record import Record
 
 RECENT = 20  # operations whose median latency is shown
-HEADS = ("", "operations", "ok", "failed", "unknown", "median", "p95", "max")
-PARTS = (0.5, 0.95, 1)  # quantiles of the latencies: median, p95, max
 GREEN, RED, YELLOW = "\x1b[32m", "\x1b[31m", "\x1b[33m"
 LONG = 300  # characters of an operation that is printed
 
@@ -123,72 +118,9 @@ class Progress:
         if done and seconds:
             parts += [f"{self._ended['ok'] / done:.0%} ok", f"{done / seconds:,.1f}/s"]
         if self._recent:
-            parts.append(f"{milliseconds(quantile(sorted(self._recent), 0.5))} ms")
+            parts.append(f"{milliseconds(median_low(self._recent))} ms")
         if found := leader(self._record.states):
             parts.append(f"{found[0]} leads term {found[1]}")
         elif self._record.states:  # nodes that never report roles may have no leader at all
             parts.append("no leader heard")
         return ", ".join([*parts, faults] if faults else parts)
-
-
-def quantile(ordered: Sequence[float], part: float) -> float:
-    """Returns a quantile of sorted numbers: the smallest that a `part` of them does not exceed."""
-    return ordered[max(0, math.ceil(part * len(ordered)) - 1)]
-
-
-def milliseconds(ns: float) -> str:
-    """Formats a time in ms with about three digits."""
-    number = ns / MILLISECOND
-    if number >= 100:
-        return f"{number:,.0f}"
-    return f"{number:.3g}" if number >= 1 else f"{number:.2f}"
-
-
-def summary(history: Sequence[Op], found: Results) -> list[str]:
-    """Returns the lines of the table; none if no operation completed."""
-    done = operations(clients(history))
-    if not get(found, "stats", "count"):
-        return []
-    rows = table(done)
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    share = found[Keyword("availability")][Keyword("ok-fraction")]
-    messages = found[Keyword("net")][Keyword("servers")][Keyword("msgs-per-op")]
-    between = f"{messages:,.2f} messages between servers for an operation{_stable(found)}."
-    return [
-        *("  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
-          for name, *cells in rows),
-        f"{share:.1%} of the operations were ok. The latencies are of ok operations, in ms.",
-        *([between] if messages else []),
-    ]  # fmt: skip
-
-
-def table(done: Iterable[Operation]) -> list[list[str]]:
-    """Counts operations by kind and outcome, with the latencies of those that were ok.
-
-    Operations that were in flight at the end count as unknown.
-    """
-    kinds: dict[str, list[Operation]] = defaultdict(list)
-    for op in done:
-        kinds[op.f].append(op)
-    rows = sorted(kinds.items())
-    if len(rows) > 1:
-        rows.append(("all", [op for ops in kinds.values() for op in ops]))
-    cells = [[*HEADS]]
-    for name, ops in rows:
-        count = Counter(op.type for op in ops)
-        took = sorted(op.took for op in ops if op.type == "ok")
-        numbers = [len(ops), *(count[type] for type in OUTCOMES)]
-        times = [milliseconds(quantile(took, part)) if took else "-" for part in PARTS]
-        cells.append([name, *(f"{number:,}" for number in numbers), *times])
-    return cells
-
-
-def _stable(found: Results) -> str:
-    """Names the stable latencies of broadcast and g-set, in ms, which a challenge limits.
-
-    If elements are lost, the latencies of the others would look like a slow spreading.
-    """
-    latencies = get(found, "workload", "stable-latencies")
-    if not latencies or get(found, "workload", "lost"):
-        return ""
-    return f"; stable latencies: median {latencies[0.5]:,} ms, maximum {latencies[1]:,} ms"

@@ -21,7 +21,8 @@ from ..files.history import Op, Pair, clients, paired, shorten, to_edn, to_txt
 from ..files.journal import Journal, Sent
 from ..files.life import State
 from ..judge.verdict import Results, get
-from .options import Options, program, words
+from .arguments import program
+from .options import Options, words
 from .schedule import Step
 from .services import TYPES
 from .workloads import WORKLOADS

@@ -11,14 +11,14 @@ from ..clock import Interrupted, interruptible
 from ..files.edn import Keyword, keyed
 from ..files.history import Op, clients
 from ..judge.verdict import UNKNOWN, VALID, Results, Verdict, merge
-from . import workloads
 from .client import NET_TIMEOUT
 from .record import Record
+from .workloads import judge_history
 
 ABORTED = "The test was aborted: "
 
 
-def judge(record: Record) -> Verdict:
+def judge_run(record: Record) -> Verdict:
     """Judges a run, and records that. It is valid if all parts of the results are valid.
 
     A run is at best unknown if it was cut short, or if its analysis is interrupted.
@@ -27,7 +27,7 @@ def judge(record: Record) -> Verdict:
     is_complete = not facts.early  # also if only the analysis is interrupted
     try:
         with interruptible():
-            found = workloads.judge(options.workload, record.history, options, not is_complete)
+            found = judge_history(options.workload, record.history, options, not is_complete)
     except Interrupted as signal:
         facts.cut_short = f"cut short by {signal} during the analysis, so nothing was judged"
         found = Verdict.of(None, {})

@@ -21,7 +21,7 @@ from ..clock import (
     until,
 )  # fmt: skip
 from ..files.history import Op
-from ..files.journal import Message
+from ..files.journal import Message, shown
 from . import schedule
 from .client import Client, Crashed, Malformed, NoReply, Refused, completion
 from .console import Console, Progress
@@ -148,7 +148,7 @@ class Run:
     def _watch(self, event: str, message: Message) -> None:
         self.record.journal.log(event, message, self.time)
         if event in self._printed:
-            self.console.info("net", f":{event} {advice.shown(message)}")
+            self.console.info("net", f":{event} {shown(message)}")
 
     # Clients
 

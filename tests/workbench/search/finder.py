@@ -185,9 +185,9 @@ class Finder:
         if candidate:
             candidate.repeats.append(run)
             if len(candidate.repeats) == TRIES:
-                self._judge(candidate)
+                self._decide(candidate)
 
-    def _judge(self, candidate: Candidate) -> None:
+    def _decide(self, candidate: Candidate) -> None:
         """Decides on a run whose test was repeated."""
         run = candidate.run
         again = [same for same in candidate.repeats if same and same.failure.is_like(run.failure)]

@@ -14,18 +14,20 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..clock import SECOND, Stop
-from ..explain import guarded, listing, page, raft
+from ..explain import contradiction, guarded, listing, page, raft
 from ..explain.failures import in_logs
 from ..explain.listing import MOST
+from ..explain.listing.lines import Line
 from ..files import store
 from ..files.history import clients
 from ..files.journal import Journal, Message
 from ..judge.verdict import Verdict, get
 from ..run import options
+from ..run.arguments import program
 from ..run.nodes.advice import ABSENT
 from ..run.options import Options
 from ..run.record import Record
-from ..run.results import judge
+from ..run.results import judge_run
 from ..run.schedule import Step
 from ..run.test import Run
 from .tiny import SHORTEST, rounded
@@ -75,13 +77,13 @@ def failure(run: Record) -> Failure | None:
     return Failure(INVALID, {*anomalies}.difference(NOTHING_TO_JUDGE))
 
 
-def judged(run: Record) -> Verdict:
+def judge_with_rules(run: Record) -> Verdict:
     """Judges a test. With --strict, a broken rule of Raft fails it, too."""
     is_open = run.options.strict and not run.facts.broken
     findings = guarded(raft.broken_rules, run) if is_open else ()
     rule = next((finding for finding in findings if finding.severity != "note"), None)
     run.facts.broken = rule.text if rule else run.facts.broken
-    verdict = judge(run)
+    verdict = judge_run(run)
     if rule:
         run.facts.judged = [replace(rule, severity="reason"), *run.facts.judged]
     return verdict
@@ -93,7 +95,7 @@ class Small(NamedTuple):
     opts: Options
     folder: Path
     failure: Failure
-    told: list[listing.Line]
+    told: list[Line]
     why: str
     until_failure: Options  # the same test up to the failure
     steps: list[Step]  # its operations, but for the last ones
@@ -127,17 +129,17 @@ def attempt(opts: Options, folder: Path) -> Small | None:
     try:
         with _inside(folder):
             Run(run).run()
-        judged(run)
+        judge_with_rules(run)
         # Where the cores are busy, a right node of real time seems to be late.
         is_fair = opts.simulate or _waited() - waited < LATE
         if (how := failure(run)) and is_fair and not run.facts.cut_short:
             run.write()
-            last = (listing.end(run) - run.facts.start) / SECOND
+            last = (contradiction.end(run) - run.facts.start) / SECOND
             steps = [step for step in run.steps if step.time <= last]
             errors = (finding.text for finding in in_logs(folder, run.facts.early))
             small = Small(
                 opts, folder, how, told=listing.listing(run),
-                why="\n".join([listing.sentence(run), *errors]),
+                why="\n".join([contradiction.sentence(run), *errors]),
                 until_failure=until_failure(run), steps=steps, guilty=_guilty(run, steps),
                 is_sure=bool(run.facts.early or {*how.anomalies} - MISSING),
             )  # fmt: skip
@@ -172,14 +174,14 @@ def _inside(folder: Path) -> Iterator[None]:
 def _guilty(run: Record, steps: Sequence[Step]) -> list[Step]:
     """Returns the operations in the first reason for the verdict, in the order of their starts."""
     starts = {op.index for op in clients(run.history) if op.type == "invoke"}
-    pairs = [run.operations.get(index, ()) for index in listing.contradictory(run)]
+    pairs = [run.operations.get(index, ()) for index in contradiction.indices(run)]
     named = {op.index for pair in pairs for op in pair}
     return [step for step, index in zip(steps, sorted(starts), strict=False) if index in named]
 
 
 def until_failure(run: Record) -> Options:
     """Returns the options of a run that ends when its failure has shown itself."""
-    seconds = max(SHORTEST, 1.01 * (listing.end(run) - run.facts.start) / SECOND)
+    seconds = max(SHORTEST, 1.01 * (contradiction.end(run) - run.facts.start) / SECOND)
     return replace(run.options, time_limit=rounded(min(run.options.time_limit, seconds)))
 
 
@@ -199,7 +201,7 @@ def itself(run: Record) -> list[str]:
 
 def tell(best: Small, folder: Path) -> str:
     """Returns the lines of a small run, and the command that repeats it, if it does."""
-    again = shlex.join([options.program(), "test", *options.words(best.opts)])
+    again = shlex.join([program(), "test", *options.words(best.opts)])
     here = folder.relative_to(Path.cwd()) / store.SMALL / page.NAME
     again = again if len(again) < LONG else f"The command is in {here}."
     command = ["", f"This repeated it in {best.times} of {TRIES} runs:", again]

@@ -19,13 +19,16 @@ from ...files.finding import Finding
 from ...files.history import shorten
 from ...judge.drawing import tag
 from ...judge.verdict import VERDICTS, get
-from ...run.console import table
-from ...run.options import amount, program
+from ...run.arguments import amount, program
 from ...run.record import Record
-from .. import explain, listing
-from . import charts, messages
+from .. import contradiction, explain
+from ..listing.exchanges import chosen, remarks
+from ..listing.lines import of_network
+from ..listing.weights import heaviest, weighed
+from ..summary import table
+from . import charts
 from .charts import seconds
-from .messages import CLIENTS
+from .diagram import CLIENTS, diagram
 from .window import Said, Window, natural
 
 NAME = "report.html"
@@ -80,7 +83,7 @@ def html(window: Window) -> str:
         serious = (one.text for one in window.findings if one.severity in ("cause", "reason"))
         first = shorten(next(serious, "it was valid"), LONG)
         why = tag("details", tag("summary", f"The whole run: {escape(first)}") + why)
-    drawn, is_first = "\n".join(_messages(window)), record.valid is False and not small
+    drawn, is_first = "\n".join(_traffic(window)), record.valid is False and not small
     return document(title, "\n".join([
         *_verdict(record, title), small, why, drawn * is_first, *_figures(window),
         *_overview(window), drawn * (not is_first), *_processes(window), *_files(record.folder),
@@ -135,7 +138,7 @@ def _small(record: Record) -> Iterator[str]:
     if not small or small.faulty:  # another version may have written it
         return
     yield tag("h2", f"A small run that {'' if record.valid else 'also '}fails")
-    yield tag("p", escape(listing.sentence(small)), style="white-space: pre-line")
+    yield tag("p", escape(contradiction.sentence(small)), style="white-space: pre-line")
     yield _failure(Window(small, []))
     yield tag("p", tag("code", escape(store.command(folder))), class_="note")
 
@@ -146,26 +149,25 @@ def _failure(window: Window) -> str:
     Of many messages, those are drawn that have most in common with the contradiction.
     """
     record = window.record
-    told = listing.told(record)
-    marked, remarks = {*listing.named(record)}, listing.remarks(record, told)
-    drawn = sorted((message for each in told for message in each.messages), key=lambda one: one.id)
-    if len(drawn) > MOST:
-        weights = {message.id: weight
-                   for each, weight in zip(told, listing.weighed(record, told), strict=True)
-                   for message in each.messages} | dict.fromkeys(marked, math.inf)  # fmt: skip
-        kept = listing.essential([weights[message.id] for message in drawn], MOST)
-        drawn = [message for place, message in enumerate(drawn) if place in kept]
+    exchanges, marked = chosen(record), contradiction.message_ids(record)
+    weights = {message.id: math.inf if message.id in marked else weight
+               for exchange, weight in zip(exchanges, weighed(record, exchanges), strict=True)
+               for message in exchange.both}  # fmt: skip
+    ids = sorted(weights)
+    if len(ids) > MOST:
+        kept = heaviest([weights[id] for id in ids], MOST)
+        ids = [id for place, id in enumerate(ids) if place in kept]
+    drawn = [record.journal[id] for id in ids]
     # The nodes are set up before the first message
     said = [line for line in window.said(drawn) if line.time >= drawn[0].sent]
-    said += [Said(line.time, line.names[0] or CLIENTS, line.text)
-             for line in listing.circumstances(record)]  # fmt: skip
-    return messages.diagram(drawn, said, marked, remarks)
+    said += [Said(line.time, line.names[0] or CLIENTS, line.text) for line in of_network(record)]
+    return diagram(drawn, said, marked, remarks(record, exchanges))
 
 
 def _finding(window: Window, finding: Finding) -> str:
     """Writes a finding, and draws the messages that it names."""
     named = [window.named_messages[id] for id in finding.messages if id in window.named_messages]
-    drawing = messages.diagram(named) if named else ""
+    drawing = diagram(named) if named else ""
     text = "Warning: " * (finding.severity == "warning") + str(finding)
     why = window.record.folder.resolve().parents[1] / "why" / f"{finding.topic[:NAME_LENGTH]}.html"
     link = f" {tag('a', 'Why is there this rule?', href=f'../../why/{why.name}')}"
@@ -216,14 +218,14 @@ def _overview(window: Window) -> Iterator[str]:
         yield tag("p", f"To draw a stretch of time in detail: {example}", class_="note")
 
 
-def _messages(window: Window) -> Iterator[str]:
+def _traffic(window: Window) -> Iterator[str]:
     record = window.record
-    if window.is_whole and listing.contradictory(record) and len(record.messages) <= MOST_WEIGHED:
+    if window.is_whole and contradiction.indices(record) and len(record.messages) <= MOST_WEIGHED:
         yield tag("h2", "The messages that have most to do with the first reason")
         yield _failure(window)
-    elif sent := [message.sent for message in window.messages]:
+    elif sent := [message.sent for message in window.drawn]:
         yield tag("h2", escape(f"Messages from {seconds(sent[0])} to {seconds(sent[-1])}"))
-        yield messages.diagram(window.messages, window.said(window.messages))
+        yield diagram(window.drawn, window.said(window.drawn))
 
 
 def _processes(window: Window) -> Iterator[str]:

@@ -12,11 +12,10 @@ from collections.abc import Iterable, Iterator
 from heapq import nlargest
 from html import escape
 
-from ...clock import MILLISECOND, SECOND
+from ...clock import MILLISECOND, SECOND, milliseconds
 from ...files import edn
 from ...files.history import OUTCOMES, Operation, shorten
 from ...judge.drawing import hint, tag
-from ...run.console import milliseconds
 from .window import Fault, Window
 
 MOST = 500  # in the sample of a type of operations, and in the slowest ones

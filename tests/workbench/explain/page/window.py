@@ -69,7 +69,7 @@ class Window:
             spans = [*life.spans(log, until)]
             if any(span.state.name != life.SILENT for span in spans):
                 self.life += self._within(spans)
-        self.messages = self._messages()
+        self.drawn = self._drawn()
         ids = {id for finding in findings[:EXPLAINED] for id in finding.messages[:DRAWN]}
         self.named_messages = {id: record.journal[id] for id in ids & record.journal.keys()}
 
@@ -91,7 +91,7 @@ class Window:
         times = [finding.time for finding in self.findings if finding.time is not None]
         return next(iter([*times, *(op.start for op in self.named)]), None)
 
-    def _messages(self) -> Sequence[Sent]:
+    def _drawn(self) -> Sequence[Sent]:
         """Returns the messages around the first reason, or the first ones; all if they are few.
 
         Of a stretch of time that the user chose, it returns all, up to DETAIL.

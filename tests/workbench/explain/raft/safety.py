@@ -63,7 +63,7 @@ class Observer:
 
     def __init__(self, record: Record, messages: Sequence[Message]) -> None:
         self.breaches: list[Finding] = []
-        self.nodes = {*record.options.node_ids} if record.workload.needs_majority else ()
+        self.nodes = {*record.options.node_ids} if record.workload.is_linearizable else ()
         self.starts = [change for change in life.changes(record.history) if change[2] == "started"]
 
         # Elections

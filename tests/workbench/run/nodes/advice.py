@@ -27,24 +27,19 @@ from ...clock import Broken
 from ...files import edn, tracebacks
 from ...files.finding import Finding
 from ...files.history import shorten
-from ...files.journal import Body, Message
+from ...files.journal import Message, shown
 from ..client import Client, Malformed, renamed
 from ..network import Network
 from ..record import Record
+from ..workloads import wanted
 
 LAST_LINES = 10  # lines of stderr to show when a node ends by itself without an error there
 ABSENT = "there is no node or client"
 LONG = 300  # characters of a line or a message in a sentence
 FIELDS = {"id", "src", "dest", "body"}  # the keys that a message may have
 MAX_DEPTH = 100  # nesting of a node's message: the history's writer and checker are recursive
-CHOOSE = ("read", "generate", "txn", "send", "poll", "list_committed_offsets")  # a node does
 HAD_INIT = "it had its init_ok"  # why a client that sent an init has left the network
 NOT_FOUND = 127  # exit status of env for a program that does not exist
-# Advice on flushing stdout, which these languages buffer if it is a pipe.
-FLUSH = (
-    "(Python: print(text, flush=True), Go: writer.Flush(), Java: out.flush(), Ruby: $stdout.sync = "
-    "true, Perl: $| = 1, C: fflush(stdout))"
-)
 WELL = "exit status 0 (but a node must run until it is killed; with node.py: call node.main())"
 
 
@@ -181,27 +176,13 @@ def no_start(client: Client, error: Exception) -> str:
         text = f"{node_id} did not answer {type} within {client.timeout:g} s"
         # If that is an init, explain.requests tells more.
         if type != "init":
-            text += f"\nThe reply that is wanted: {wanted(client.request)}"
+            text += f"\n{wanted(client.request)}"
         return text
     why = error if isinstance(error, Malformed) else f'its type must be "{type}_ok"'
     return (
         f"{node_id} sent a malformed reply to {type}: {why}: {shown(client.reply)}\n"
-        f"The reply that is wanted: {wanted(client.request)}"
+        f"{wanted(client.request)}"
     )
-
-
-def shown(value: Any) -> str:
-    """Formats a message, or a part of one."""
-    return shorten(json.dumps(value, ensure_ascii=False), LONG)
-
-
-def wanted(request: Body) -> str:
-    """Describes the good reply to a request: its body, or its type if the node has to choose."""
-    type = f"{request['type']}_ok"
-    if request["type"] in CHOOSE:
-        return f'a reply of the type "{type}"'
-    own = {"echo": request["echo"]} if request["type"] == "echo" else {}
-    return shown({"type": type, **own, "in_reply_to": request["msg_id"]})
 
 
 # Processes

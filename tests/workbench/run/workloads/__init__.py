@@ -5,13 +5,17 @@ from __future__ import annotations
 import importlib
 import pkgutil
 import random
+import re
 import sys
 from abc import ABCMeta
-from collections import deque
+from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
-from ...files.history import HistoryError, Op, clients, paired
-from ...judge.verdict import Verdict
+from ...files.edn import Keyword
+from ...files.history import HistoryError, Op, clients, paired, show
+from ...files.journal import Body
+from ...judge.verdict import UNKNOWN, VALID, Verdict, reason
 from .workload import Settings, Workload
 
 _MODULES = [importlib.import_module(f"{__name__}.{module.name}")
@@ -27,6 +31,7 @@ WORKLOADS: Mapping[str, type[Workload]] = {
 }
 
 DEFAULT = "lin-kv"  # workload of a test without -w, and of histories that fit to several
+UNJUDGED = "nothing was judged"  # topic of a finding
 LOOKED_AT = 1000  # events that tell a history's workload
 MESSAGES = """\
 Each request above is followed by its reply. These are the bodies of messages,
@@ -62,7 +67,7 @@ growing number to a key of its own.
 """
 
 
-def explain(name: str) -> str:
+def description(name: str) -> str:
     """Returns all that the author of a node must know of a workload."""
     workload = WORKLOADS[name]
     texts = [sys.modules[workload.__module__].__doc__ or name, MESSAGES]
@@ -71,18 +76,45 @@ def explain(name: str) -> str:
     return "\n".join(texts)
 
 
+def wanted(request: Body, name: str = "") -> str:
+    """Says which reply a request needs, with the fields that the workload's description shows."""
+    type, text = f"{request['type']}_ok", description(name) if name else ""
+    example = re.search(rf'^ +{{"type": "{re.escape(type)}"(, .*)}}$', text, re.MULTILINE)
+    fields, remark = (example[1], " (with other values)") if example else ("", "")
+    reply = f'{{"type": "{type}"{fields}, "in_reply_to": {request["msg_id"]}}}'
+    return f"The reply that is wanted: {reply}{remark}"
+
+
 def fitting(ops: Sequence[Op]) -> list[str]:
     """Returns the workloads that have the first operations of a history."""
     first = clients(ops[:LOOKED_AT])
     return [name for name, workload in WORKLOADS.items() if all(map(workload.has, first))]
 
 
-def judge(
+def judge_history(
     name: str, ops: Sequence[Op], settings: Settings | None = None, cut_short: bool = False
 ) -> Verdict:
-    """Checks a history of this workload. Raises HistoryError if it is none."""
+    """Judges a history of this workload. Raises HistoryError if it is none.
+
+    A run that was `cut_short` lacks its last operations, so nothing counts as missing.
+    Where no operation was ok, nothing was judged. Maelstrom's checkers call that valid.
+    """
     workload = WORKLOADS[name]
     if unknown := {op.f: None for op in clients(ops) if not workload.knows(op.f)}:
         raise HistoryError(f"the workload {name} has no operation {', '.join(unknown)}")
-    deque(paired(clients(ops)), maxlen=0)  # raises it if a completion has no invocation
-    return workload(random.Random(), settings or Settings()).judge(ops, cut_short)
+    ended = [completion for completion, _ in paired(clients(ops))]
+    verdict = workload(random.Random(), settings or Settings()).check(ops)
+    if cut_short and workload.last and verdict.valid is False:
+        shown = [finding for finding in verdict.findings if not finding.missing]
+        verdict = replace(verdict, findings=shown)
+        if not verdict.why:
+            why = "The run was cut short before the final reads, which show what is lost"
+            return Verdict.of(None, {}, [reason(why)])
+    if verdict.valid and not any(op.type == "ok" for op in ended):
+        why = "No operation was ok, so nothing was judged"
+        errors = Counter(show(op.error) for op in ended if op.error is not None)
+        for error, times in errors.most_common(1):
+            why += f": {times} of {len(ended)} ended with {error}"
+        results = {**verdict.results, VALID: UNKNOWN, Keyword("why"): [why]}
+        return Verdict(None, results, [replace(reason(why), topic=UNJUDGED)])
+    return verdict

@@ -7,18 +7,16 @@ import random
 from collections.abc import Sequence
 from typing import ClassVar
 
-from ...files.edn import Keyword
 from ...files.history import Op
 from ...judge import set_full
 from ...judge.verdict import Verdict
-from .workload import Do, Settings, Workload
+from .workload import FINAL, Do, Settings, Workload
 
 
 class GrowingSet(Workload):
     """Adds the elements 0, 1, 2, ..., and reads as often."""
 
     last = "read"
-    last_extras = {Keyword("final?"): True}  # noqa: RUF012 (nobody changes it)
     adds: ClassVar[str]  # the name of the operation that adds an element
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
@@ -39,13 +37,13 @@ class GrowingSet(Workload):
         thread that is, so a node that lacks elements may pass. So if the last answer is complete,
         but another one is not, the threads read again, the one with the fewest elements last.
         """
-        reads = await asyncio.gather(*[do("read", None, self.last_extras) for do in threads])
+        reads = await asyncio.gather(*[do("read", None, FINAL) for do in threads])
         answers = [(self._elements(op), do)
                    for op, do in zip(reads, threads, strict=True) if op.type == "ok"]  # fmt: skip
         known = self.acknowledged.union(*(elements for elements, _ in answers))
         if answers and answers[-1][0] == known and any(one != known for one, _ in answers):
             for _, do in sorted(answers, key=lambda answer: -len(answer[0])):
-                await do("read", None, self.last_extras)
+                await do("read", None, FINAL)
 
     def _elements(self, read: Op) -> set[int]:
         """Returns the elements in a read's answer, without those that nobody has added."""

@@ -72,9 +72,13 @@ class Kafka(Workload):
     service = "lin-kv"
     remark = "crash: a client, not a node, ended and began anew. assign: it chose its keys."
     spared = frozenset({"crash", "debug-topic-partitions"})
-    recorded = frozenset({"subscribe", "txn"})
     reads = frozenset({"assign"})
     last = "poll"
+
+    @classmethod
+    def knows(cls, f: str) -> bool:
+        """Jepsen's own tests of Kafka have two more operations."""
+        return super().knows(f) or f in ("subscribe", "txn")
 
     @classmethod
     def has(cls, op: Op) -> bool:

@@ -49,8 +49,7 @@ class LinKv(Workload):
     name = "lin-kv"
     timeout = None
     is_reusable = True
-    needs_majority = True
-    assumes = True
+    is_linearizable = True
     reads = frozenset({"read"})
     threads_per_node = 2
 

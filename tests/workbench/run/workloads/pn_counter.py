@@ -18,7 +18,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ...files.edn import Keyword
 from ...files.history import Op
 from ...judge import counter
 from ...judge.verdict import Verdict
@@ -36,7 +35,6 @@ class PnCounter(Workload):
     service = "seq-kv"
     catches = False
     last = "read"
-    last_extras = {Keyword("final?"): True}  # noqa: RUF012 (nobody changes it)
 
     def draw(self) -> tuple[str, int | None]:
         if self.random.random() < 0.5:

@@ -5,20 +5,19 @@ from __future__ import annotations
 import asyncio
 import random
 from abc import ABC, abstractmethod
-from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from inspect import iscoroutinefunction
 from typing import Any, ClassVar, NamedTuple
 
 from ...files.edn import Keyword
-from ...files.history import Op, clients, show
+from ...files.history import Op
 from ...files.journal import Body
 from ...judge.register import BUDGET, Assumptions
-from ...judge.verdict import UNKNOWN, VALID, Verdict, reason
+from ...judge.verdict import Verdict
 from ..client import Client, Malformed
 
-UNJUDGED = "nothing was judged"  # topic of a finding
+FINAL = {Keyword("final?"): True}  # marks the events of a last read
 Extras = dict[Keyword, Any]  # further entries of both events of an operation
 Do = Callable[..., Awaitable[Op]]  # do(f, value, extras) does an operation, returns its completion
 
@@ -70,14 +69,11 @@ class Workload(ABC):
     name: ClassVar[str]
     reads: ClassVar[frozenset[str]] = frozenset()  # they fail, and are not unknown, without a reply
     spared: ClassVar[frozenset[str]] = frozenset()  # of each other kind, one at least must be ok
-    recorded: ClassVar[frozenset[str]] = frozenset()  # operations that only other programs do
     remark: ClassVar[str] = ""  # explains the names of operations in the results
     service: ClassVar[str] = ""  # in which nodes may keep their data
-    assumes: ClassVar[bool] = False  # whether the verdict depends on Settings.assumptions
-    needs_majority: ClassVar[bool] = False  # whether a correct node may need others to answer
+    is_linearizable: ClassVar[bool] = False  # whether each read must find the latest write
     keeps: ClassVar[bool] = True  # whether nodes must remember what clients sent
     last: ClassVar[str | None] = None  # operation of each thread when the nodes have recovered
-    last_extras: ClassVar[Extras | None] = None
     timeout: ClassVar[float | None] = 5.0  # seconds; None depends on the latency, as in lin-kv
     # Whether a client is used again after an unknown outcome. Otherwise it leaves the network, and
     # a late answer to it breaks the protocol.
@@ -95,7 +91,7 @@ class Workload(ABC):
     def knows(cls, f: str) -> bool:
         """Returns whether an operation has this name: a coroutine of the workload's own."""
         is_own = iscoroutinefunction(getattr(cls, f, None)) and not hasattr(Workload, f)
-        return is_own or f in cls.spared | cls.recorded
+        return is_own or f in cls.spared
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         self.random, self.settings = rng, settings
@@ -119,33 +115,11 @@ class Workload(ABC):
 
     async def finish(self, threads: Sequence[Do]) -> None:
         """Does the last operations of all threads, when the nodes have recovered."""
-        await asyncio.gather(*[do(self.last, None, self.last_extras) for do in threads])
+        await asyncio.gather(*[do(self.last, None, FINAL) for do in threads])
 
     @abstractmethod
     def check(self, history: Sequence[Op]) -> Verdict:
         """Judges a history."""
-
-    def judge(self, history: Sequence[Op], cut_short: bool = False) -> Verdict:
-        """Judges a history, which may lack the last operations because the run was cut short.
-
-        Then only what it has is a fault, and not what it lacks.
-        Where no operation was ok, nothing was judged. Maelstrom's checkers call that valid.
-        """
-        found = self.check(history)
-        if cut_short and self.last and found.valid is False:
-            found = replace(found, findings=[one for one in found.findings if not one.missing])
-            if not found.why:
-                why = "The run was cut short before the final reads, which show what is lost"
-                return Verdict.of(None, {}, [reason(why)])
-        ended = [op for op in clients(history) if op.type != "invoke"]
-        if found.valid and not any(op.type == "ok" for op in ended):
-            errors = Counter(show(op.error) for op in ended if op.error is not None)
-            often = [f": {times} of {len(ended)} ended with {error}"
-                     for error, times in errors.most_common(1)]  # fmt: skip
-            why = "".join(["No operation was ok, so nothing was judged", *often])
-            results = {**found.results, VALID: UNKNOWN, Keyword("why"): [why]}
-            return Verdict(None, results, [replace(reason(why), topic=UNJUDGED)])
-        return found
 
     def in_turn(self, free: Sequence[Worker]) -> Worker:
         """Returns the free worker whose turn it is."""

@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 from simulated import ECHO, findings, problems, simulate
-from workbench.check import judge as check
+from workbench.check import judge_path
 from workbench.files import edn
 from workbench.files.edn import Keyword
 from workbench.files.history import Op
 from workbench.run import workloads
-from workbench.run.results import judge
+from workbench.run.results import judge_run
+from workbench.run.workloads import judge_history
 
 DEAF = """
 seen = set()
@@ -47,7 +48,7 @@ def test_nodes_that_lack_elements_fail_the_run(
     answer = repr("messages" if workload == "broadcast" else "value")
     words = f"-w {workload} --node-count 5 --time-limit 3 --rate 20 --concurrency {clients}"
     program = DEAF.replace("ANSWER", answer).replace("HEARS", hears)
-    assert judge(simulate(tmp_path, program, words)).valid is False
+    assert judge_run(simulate(tmp_path, program, words)).valid is False
 
 
 def test_a_partition_cuts_something(tmp_path: Path) -> None:
@@ -80,13 +81,13 @@ def value():
 @pytest.mark.parametrize("seed", range(3))
 def test_a_race_shows_without_any_latency(seed: int, tmp_path: Path) -> None:
     words = f"-w g-counter --node-count 3 --time-limit 3 --rate 500 --seed {seed}"
-    assert judge(simulate(tmp_path, RACING, words)).valid is False
+    assert judge_run(simulate(tmp_path, RACING, words)).valid is False
 
 
 def test_without_an_ok_operation_a_history_is_unknown(tmp_path: Path) -> None:
     path = tmp_path / "history.txt"
     path.write_text("0 :invoke :write 1\n0 :fail :write 1 :no-table\n" * 3)
-    (found,) = check(path)
+    (found,) = judge_path(path)
     why = "No operation was ok, so nothing was judged: 3 of 3 ended with :no-table"
     assert found.verdict.valid is None and found.verdict.why == [why]
 
@@ -94,8 +95,8 @@ def test_without_an_ok_operation_a_history_is_unknown(tmp_path: Path) -> None:
 def test_an_echo_is_compared_with_the_payload_in_the_reply() -> None:
     reply = edn.keyed({"echo": "x", "type": "echo_ok", "in_reply_to": 1})
     ops = [Op(0, "invoke", "echo", "x", 0, 0), Op(0, "ok", "echo", reply, 0, 1)]
-    assert workloads.judge("echo", ops).valid
-    assert workloads.judge("echo", [Op(0, "invoke", "echo", "y", 0, 0), ops[1]]).valid is False
+    assert judge_history("echo", ops).valid
+    assert judge_history("echo", [Op(0, "invoke", "echo", "y", 0, 0), ops[1]]).valid is False
 
 
 ANYTHING = """
@@ -131,7 +132,7 @@ def test_any_json_in_a_reply_is_judged_and_explained(
     for start in range(0, 28, 7):
         program = f"START, READ = {start}, {read!r}\n{ANYTHING}"
         run = simulate(tmp_path, program, f"-w {workload} --time-limit 3 --rate 60")
-        edn.dumps(judge(run).results)
+        edn.dumps(judge_run(run).results)
         told = "\n".join(findings(run))
         assert not problems(run)
         takes_all = workload in ("echo", "unique-ids", "lin-kv")

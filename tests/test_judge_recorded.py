@@ -13,7 +13,7 @@ import pytest
 from workbench.files.edn import dumps
 from workbench.files.history import Op, clients, histories, paired
 from workbench.judge.verdict import Results, get
-from workbench.run import workloads
+from workbench.run.workloads import judge_history
 from workbench.run.workloads.workload import Settings
 
 HISTORIES = Path(__file__).with_name("histories")
@@ -93,7 +93,7 @@ def test_verdicts_are_those_of_the_real_checkers(workload: str) -> None:
         for row in csv.DictReader(file):
             settings = Settings(consistency_models=(row["model"],)) if row["model"] else None
             ops = recorded[int(row["line"]) - 1]
-            verdict = workloads.judge(workload, ops, settings)
+            verdict = judge_history(workload, ops, settings)
             assert bool(verdict.why) is (verdict.valid is not True), row
             dumps(verdict.results)
             if row["error"]:  # the real checker crashed

@@ -7,7 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from workbench.run import options
+from workbench.run import command_line, options
 from workbench.run.nemesis import JEPSEN_KINDS, TARGETS
 from workbench.run.options import Options
 
@@ -16,7 +16,7 @@ BIN = ("--bin", str(ROOT / "raft.py"))
 
 
 def parse(*words: str) -> Options:
-    return options.parse([*BIN, *words])
+    return command_line.parse([*BIN, *words])
 
 
 def test_the_defaults_are_maelstroms() -> None:
@@ -35,7 +35,7 @@ def test_nodes_are_named_as_in_jepsen_or_numbered(tmp_path: Path) -> None:
 
     def named(*words: str) -> list[str]:
         given = parse(*words)
-        again = options.parse(options.words(given))
+        again = command_line.parse(options.words(given))
         assert again.node_ids == given.node_ids and again.concurrency == given.concurrency
         return given.node_ids
 
@@ -63,7 +63,7 @@ def test_options_of_the_test_that_go_to_the_nodes_are_named() -> None:
 @pytest.mark.parametrize("words", ["-w kafka --help", "-h --rate 5 --workload=kafka"])
 def test_help_for_a_workload_explains_it(words: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="0"):
-        options.parse(words.split())
+        command_line.parse(words.split())
     said = capsys.readouterr().out
     assert said.startswith("kafka: a log of messages for each key.")
     assert said.endswith("\nOptions: ./maelstrom test --help\n")
@@ -154,7 +154,7 @@ def test_words_that_are_no_options_go_to_the_binary() -> None:
 def test_each_test_of_a_series_has_the_next_seed_and_a_command_that_repeats_it() -> None:
     given = parse("--seed", "3", "--test-count", "3", "--", "x")
     third = options.numbered(given, 2)
-    again = options.parse(third.command[2:])
+    again = command_line.parse(third.command[2:])
     assert (third.seed, again.seed, again.test_count, again.args) == (5, 5, 1, ("x",))
 
 

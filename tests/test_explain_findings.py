@@ -15,7 +15,7 @@ from workbench.files.finding import Finding
 from workbench.files.history import Op
 from workbench.files.journal import Journal, Sent
 from workbench.judge.verdict import reason
-from workbench.run import options
+from workbench.run import command_line
 from workbench.run.client import NET_TIMEOUT
 from workbench.run.record import Facts, Pipes, Record, Unanswered
 
@@ -39,7 +39,7 @@ def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
         Sent(2, "c9", "n0", 10, "cas", texts[2], [], 5, lost=lost),
     ]
     late = Unanswered(SECOND, 2, {"n0": Pipes()})
-    given = options.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
+    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
     known = Facts(unanswered=[late], broken="a rule")
     run = Record(given, tmp_path, [], Journal(sorted(sent, key=by_time)), known)
     assert not [*requests.unanswered(run)]
@@ -90,7 +90,7 @@ def test_what_matters_most_is_told_first(tmp_path: Path) -> None:
     }
     few = keyed({"valid?": False, "ok-fraction": 0.5})
     results = keyed({"valid?": False, "availability": few})
-    given = options.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
+    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
     facts = Facts(live=live, judged=judged, clients=["c1", "c2"] * 2)
     said = explain(Record(given, tmp_path, ops, facts=facts, results=results))
     texts = [one.text for one in said]
@@ -106,7 +106,7 @@ def test_a_flood_of_messages_is_the_cause_if_requests_time_out(
     sent = [Sent(id, "n0", "n1", id, "add", f'{{"add": {id}}}') for id in range(10)]
     net = keyed({"servers": keyed({"msgs-per-op": a_second / 10})})
     results = keyed({"valid?": False, "stats": keyed({"count": 20}), "net": net})
-    given = options.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
+    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
     facts = Facts(unanswered=[Unanswered(SECOND, 2, {})], end=2 * SECOND)
     said = [*notes.storm(Record(given, tmp_path, [], Journal(sent), facts, results))]
     assert "".join(one.severity for one in said) == severity
@@ -123,7 +123,7 @@ def test_messages_that_go_round_for_ever_are_told(
     ]
     net = keyed({"servers": keyed({"msgs-per-op": a_second * 2.0})})
     results = keyed({"stats": keyed({"count": 10}), "net": net})
-    given = options.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
+    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
     said = [*notes.storm(Record(given, tmp_path, [], Journal(sent), results=results))]
     assert bool(said) is is_endless
     part = "1,000 messages an operation, this one most often: n0 sent it to n1 5,000 times: {"
@@ -151,7 +151,7 @@ def echo(msg):
 
 
 def test_who_reads_a_record_while_the_test_runs_sees_what_is_new(tmp_path: Path) -> None:
-    record = Record(options.parse(["--bin", str(ROOT / "raft.py")]), tmp_path)
+    record = Record(command_line.parse(["--bin", str(ROOT / "raft.py")]), tmp_path)
     for id in range(3):
         asked = {"id": id, "src": "c1", "dest": "n1", "body": {"type": "read", "msg_id": id}}
         record.journal.log("send", asked, id * SECOND)

@@ -39,7 +39,7 @@ def written(folder: Path, python: str, seed: int = 1) -> dict[str, str]:
     folder.mkdir()
     words = f"""-w lin-kv --bin {ROOT}/raft.py --simulate --seed {seed} --node-count 3 --rate 100
         --time-limit 5 --latency 10 --latency-dist exponential --nemesis-interval 1
-        --nemesis {EVERY_FAULT} -- --data-dir {{run}}/data"""
+        --search 0 --nemesis {EVERY_FAULT} -- --data-dir {{run}}/data"""
     environment = {**ENVIRONMENT, "MAELSTROM_REPORT": "yes", "PYTHONHASHSEED": "random"}
     command = [python, str(ROOT / "maelstrom"), "test", *words.split()]
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)

@@ -14,10 +14,10 @@ import pytest
 from simulated import findings, problems, simulate
 from terminal import ROOT, runnable, started
 from workbench.clock import SECOND
+from workbench.run.command_line import parse
 from workbench.run.nodes import cluster, process
 from workbench.run.nodes.advice import ended
 from workbench.run.nodes.cluster import LATE
-from workbench.run.options import parse
 from workbench.run.record import Pipes, Record
 from workbench.run.test import Run
 

@@ -11,14 +11,14 @@ import pytest
 from simulated import ECHO, findings, simulate
 from terminal import ROOT
 from workbench.explain import page
-from workbench.explain.page import messages
+from workbench.explain.page.diagram import diagram
 from workbench.files import edn
 from workbench.files.edn import Keyword
 from workbench.files.history import Op, to_edn
 from workbench.files.journal import Sent
 from workbench.judge.verdict import Verdict, reason, warning
 from workbench.run.record import FACTS
-from workbench.run.results import judge
+from workbench.run.results import judge_run
 
 SECOND = 1_000_000_000
 MILLISECOND = SECOND // 1000
@@ -170,7 +170,7 @@ def test_a_failed_run_first_shows_the_messages_that_contradict_each_other(
     monkeypatch.delenv("MAELSTROM_REPORT")
     program = ROOT / "tests/nodes/broadcast.py"
     made = simulate(tmp_path, program, "-w broadcast --node-count 3 --time-limit 5 -- no-gossip")
-    judge(made)
+    judge_run(made)
     made.write()
     page.write(made.folder)
     drawn = Page(made.folder)
@@ -181,7 +181,7 @@ def test_a_failed_run_first_shows_the_messages_that_contradict_each_other(
 def test_a_text_to_several_nodes_has_one_label() -> None:
     sent = [Sent(id, "n0", f"n{id}", id, "gossip", '{"type": "gossip"}', [id * MILLISECOND])
             for id in (1, 2, 3)]  # fmt: skip
-    drawing = messages.diagram(sent)
+    drawing = diagram(sent)
     assert (drawing.count('class="label"'), drawing.count('class="arrow"')) == (1, 3)
 
 
@@ -191,7 +191,7 @@ def test_the_page_explains_a_stored_run_and_draws_the_messages_that_are_named(
     """The node sends its replies to itself. Without facts.json only the reasons are told."""
     program = ECHO.replace('node.reply(msg, {"type"', 'node.send("n0", {"in_reply_to": 1, "type"')
     made = simulate(tmp_path, program, "-w echo --time-limit 1")
-    judge(made)
+    judge_run(made)
     monkeypatch.delenv("MAELSTROM_REPORT")
     made.write()
     page.write(made.folder)

@@ -9,7 +9,7 @@ import pytest
 from workbench.files.edn import Keyword, loads
 from workbench.files.history import HistoryError, Op
 from workbench.judge.verdict import Verdict, reason
-from workbench.run import workloads
+from workbench.run.workloads import judge_history
 from workbench.run.workloads.workload import Settings
 
 
@@ -245,7 +245,7 @@ this write, so it comes after all that are read).
     [(workload, *case) for workload, cases in SENTENCES.items() for case in cases],
 )
 def test_sentences(workload: str, text: str, sentence: str) -> None:
-    verdict = workloads.judge(workload, history(text))
+    verdict = judge_history(workload, history(text))
     assert any(sentence in said for said in map(str, verdict.findings)), verdict
 
 
@@ -261,7 +261,7 @@ def test_sentences(workload: str, text: str, sentence: str) -> None:
 )  # fmt: skip
 def test_a_history_of_another_form_is_none(workload: str, text: str, problem: str) -> None:
     with pytest.raises(HistoryError, match=re.escape(problem)):
-        workloads.judge(workload, history(text))
+        judge_history(workload, history(text))
 
 
 def test_what_is_left_out_is_counted_below_a_sentence_of_its_kind() -> None:
@@ -275,7 +275,7 @@ def test_messages_at_several_offsets_have_no_order_to_break() -> None:
     """The offsets of these sends are one too high. The polls show the log as it is."""
     polls = polled(1, "[0 10]"), polled(1, "[1 11]", "[2 12]")
     ops = history(one_by_one(sent(1, 10), sent(2, 11), sent(3, 12), *polls))
-    verdict = workloads.judge("kafka", ops)
+    verdict = judge_history("kafka", ops)
     assert "int-poll-skip" in verdict.anomalies
     assert verdict.why[0].startswith("duplicate: ") and "skip" not in " ".join(verdict.why)
 
@@ -283,17 +283,17 @@ def test_messages_at_several_offsets_have_no_order_to_break() -> None:
 def test_a_run_that_ended_early_has_faults_but_lacks_nothing() -> None:
     """Later polls could have shown message 12, and no element of a set is known to be missing."""
     ops = history(one_by_one(*LOG, sent(0, 13), polled(1, "[0 10]", "[1 11]")))
-    assert {"inconsistent-offsets", "unseen"} <= {*workloads.judge("kafka", ops).anomalies}
-    verdict = workloads.judge("kafka", ops, cut_short=True)
+    assert {"inconsistent-offsets", "unseen"} <= {*judge_history("kafka", ops).anomalies}
+    verdict = judge_history("kafka", ops, cut_short=True)
     assert verdict.valid is False and verdict.why[0].startswith("inconsistent-offsets: ")
     assert not any(text.startswith("unseen") for text in verdict.why)
     added = history(one_by_one("0 add 1", "1 read []"))
-    assert workloads.judge("g-set", added, cut_short=True).valid is None
+    assert judge_history("g-set", added, cut_short=True).valid is None
 
 
 def test_the_verdict_for_a_model_that_does_not_exist_is_unknown() -> None:
     settings = Settings(consistency_models=("a,b",))
-    verdict = workloads.judge("txn-list-append", history(at_once("[[:r 1 nil]]")), settings)
+    verdict = judge_history("txn-list-append", history(at_once("[[:r 1 nil]]")), settings)
     assert verdict.valid is None
     assert "The history cannot be judged: there is no consistency model a,b" in verdict.why[0]
 
@@ -301,15 +301,15 @@ def test_the_verdict_for_a_model_that_does_not_exist_is_unknown() -> None:
 def test_a_transaction_that_misses_its_own_write_is_told_though_the_model_allows_it() -> None:
     settings = Settings(consistency_models=("read-committed",))
     ops = history(at_once("[[:w 5 1] [:r 5 nil]]", "[[:r 5 1]]"))
-    verdict = workloads.judge("txn-rw-register", ops, settings)
+    verdict = judge_history("txn-rw-register", ops, settings)
     assert verdict.valid and "read-committed allows that." in verdict.warnings[0]
 
 
 def test_a_transaction_without_an_invocation_may_have_begun_at_any_time() -> None:
     late = "0 ok txn [[:append 1 1]]\n1 ok txn [[:append 1 2]]\n2 ok txn [[:r 1 [2 1]]]\n"
-    assert workloads.judge("txn-list-append", history(late)).valid
+    assert judge_history("txn-list-append", history(late)).valid
     later = one_by_one("0 txn [[:append 1 1]]", "1 txn [[:append 1 2]]", "2 txn [[:r 1 [2 1]]]")
-    assert workloads.judge("txn-list-append", history(later)).valid is False
+    assert judge_history("txn-list-append", history(later)).valid is False
 
 
 @pytest.mark.parametrize(
@@ -323,7 +323,7 @@ def test_no_read_of_a_counter_knows_the_adds_to_come(
     ops = history(one_by_one("0 add 5", "0 add -2", f"1 read {value}", "1 add 1", "1 read 4"))
     finals = ops[-2:] if is_final else []
     ops = [op if op in finals else replace(op, extras=None) for op in ops]
-    verdict = workloads.judge("pn-counter", ops)
+    verdict = judge_history("pn-counter", ops)
     told = "\n".join(verdict.warnings if is_final else verdict.why)
     assert verdict.valid is valid
     assert ("all adds that had begun by then make between -2 and 5." in told) is (value != 5)
@@ -331,19 +331,19 @@ def test_no_read_of_a_counter_knows_the_adds_to_come(
 
 def test_an_echo_may_stay_without_an_answer() -> None:
     unanswered = "0 invoke echo 1\n0 info echo 1\n"
-    assert workloads.judge("echo", history(unanswered + one_by_one("1 echo 2"))).valid
-    assert workloads.judge("echo", history(failed("echo 1"))).valid is False
+    assert judge_history("echo", history(unanswered + one_by_one("1 echo 2"))).valid
+    assert judge_history("echo", history(failed("echo 1"))).valid is False
 
 
 @pytest.mark.parametrize("changed", ['"1" "2"', "1.0 2.0"])
 def test_elements_of_another_type_are_the_only_reason(changed: str) -> None:
     """The elements 1 and 2 are not said to be lost, but 3 is."""
     adds = one_by_one("0 add 1", "0 add 2")
-    verdict = workloads.judge("g-set", history(adds + one_by_one(f"1 read [{changed}]")))
+    verdict = judge_history("g-set", history(adds + one_by_one(f"1 read [{changed}]")))
     assert verdict.valid is False and not verdict.warnings
     assert len(verdict.why) == 1 and "was the integer 1, and has become a" in verdict.why[0]
     more = adds + one_by_one("0 add 3", f"1 read [{changed}]")
-    verdict = workloads.judge("g-set", history(more))
+    verdict = judge_history("g-set", history(more))
     assert "has become a" in verdict.why[0] and "Element 3 is missing" in verdict.why[1]
 
 
@@ -355,12 +355,12 @@ def test_elements_of_another_type_are_the_only_reason(changed: str) -> None:
      "0 ok txn [[:w 5 1]]\n1 ok txn [[:r 5 nil]]\n"],
 )  # fmt: skip
 def test_possible_reads_of_registers_cause_no_warning(text: str) -> None:
-    assert workloads.judge("txn-rw-register", history(text)).warnings == []
+    assert judge_history("txn-rw-register", history(text)).warnings == []
 
 
 def test_a_cycle_is_written_and_drawn_under_elles_names() -> None:
     text = at_once("[[:append 1 1] [:r 2 [1]]]", '[[:append 2 1] [:append "<&>" 1] [:r 1 [1]]]')
-    files = workloads.judge("txn-list-append", history(text)).files
+    files = judge_history("txn-list-append", history(text)).files
     assert list(files) == ["elle/G1c.txt", "elle/G1c/0.svg"]
     assert files["elle/G1c.txt"].startswith("G1c #0\n\nG1c: these 2 transactions have no possible")
     assert "T2 comes before T1, since" in files["elle/G1c/0.svg"]

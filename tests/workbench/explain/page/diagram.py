@@ -14,11 +14,12 @@ from collections.abc import Collection, Mapping, Sequence
 from html import escape
 from types import MappingProxyType
 
+from ...files import node_log
 from ...files.history import shorten
 from ...files.journal import Sent
-from ...files.node_log import MARK
 from ...judge.drawing import hint, tag
-from .. import listing
+from ..listing import MARK
+from ..listing.wording import IDS
 from .charts import seconds
 from .window import SAME, Said, natural
 
@@ -84,17 +85,18 @@ def diagram(
                 text_anchor=anchor, class_="label wide",
             ))  # fmt: skip
         if y1 not in labelled:  # a row may have the same message to others
-            mark = f"{listing.MARK} " * bool(colour)
+            mark = f"{MARK} " * bool(colour)
             labels.append(_label(message, x1, x2, y1, told, mark, remarks.get(message.id, "")))
             labelled.add(y1)
     for one, event in zip(said, places, strict=True):
-        text = DATE.sub("", one.text.removeprefix(MARK).removeprefix(one.node).lstrip(": "))
+        text = one.text.removeprefix(node_log.MARK).removeprefix(one.node).lstrip(": ")
+        text = DATE.sub("", text)
         told = hint(f"{one.node} at {seconds(one.time)}\n{one.text}")
         x = columns[one.node]
         labels.append(tag(
             "text", escape(shorten(text, SAID)) + told, x=f"{x:.2f}%",
             y=HEAD + ROW * rows[event] + 8 - ABOVE, text_anchor="end" if x > 75 else "middle",
-            class_="said mark" if one.text.startswith(MARK) else "said",
+            class_="said mark" if one.text.startswith(node_log.MARK) else "said",
         ))  # fmt: skip
     width = f"min-width: {LANE * len(order)}px"
     drawing = tag("svg", "\n".join(parts + labels), height=height + 6, style=width)
@@ -123,7 +125,7 @@ def _rows(messages: Sequence[Sent], places: Sequence[Event]) -> dict[Event, int]
     def has_copy(id: float, other: float) -> bool:
         first, second = by_id.get(int(other)), by_id[int(id)]
         return first is not None and first.src == second.src and first.dest != second.dest and (
-            listing.IDS.sub("", first.body) == listing.IDS.sub("", second.body)
+            IDS.sub("", first.body) == IDS.sub("", second.body)
         )  # fmt: skip
 
     events = {(message.sent, message.id, 0) for message in messages}

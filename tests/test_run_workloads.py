@@ -14,12 +14,12 @@ import pytest
 from chatter import WORDS
 from simulated import findings, problems, simulate
 from terminal import ENVIRONMENT, ROOT, runnable
-from workbench.explain import explain as tell
+from workbench.explain import explain
 from workbench.files.journal import LENGTH
 from workbench.judge.verdict import get
 from workbench.run.record import Record
-from workbench.run.results import judge
-from workbench.run.workloads import explain
+from workbench.run.results import judge_run
+from workbench.run.workloads import description
 
 FIVE = "--node-count 5 --time-limit 10 --rate 20 --latency 10"
 ALONE = f"{FIVE} --node-count 1 --concurrency 5"
@@ -72,13 +72,13 @@ def test_a_correct_node_is_valid(
     workload: str, node: str, words: str, faults: str, tmp_path: Path
 ) -> None:
     run = operated(tmp_path, workload, node, f"{words} {faults}")
-    verdict = judge(run)
+    verdict = judge_run(run)
     assert verdict.valid is True and not verdict.why and not verdict.warnings
 
 
 def test_the_tutorials_raft_does_a_repeated_request_once(tmp_path: Path) -> None:
     words = "--node-count 2 --time-limit 10 --rate 50 --nemesis duplicate --nemesis-interval 2"
-    assert judge(operated(tmp_path, "lin-kv", "tutorial.py", f"{words} --seed 2")).valid
+    assert judge_run(operated(tmp_path, "lin-kv", "tutorial.py", f"{words} --seed 2")).valid
 
 
 @pytest.mark.parametrize(("workload", "node", "words"), CORRECT)
@@ -97,7 +97,7 @@ def test_the_page_of_a_workload_shows_each_request_and_reply(
     run = operated(tmp_path, workload, node, words)
     messages = run.messages
     seen = fields(sent.body for sent in messages if "c" in (sent.src[0], sent.dest[0]))
-    page = explain(workload).partition("Nodes may keep data in the service")[0]
+    page = description(workload).partition("Nodes may keep data in the service")[0]
     assert seen and fields(re.findall(r'^    ({"type".*)', page, re.MULTILINE)) == seen
 
 
@@ -106,7 +106,7 @@ def test_the_checker_finds_the_fault(
     workload: str, node: str, fault: str, words: str, why: str, tmp_path: Path
 ) -> None:
     run = operated(tmp_path, workload, node, f"{words} -- {fault}")
-    verdict = judge(run)
+    verdict = judge_run(run)
     assert verdict.valid is False
     assert any(why in text for text in [*verdict.why[:1], *findings(run)])
 
@@ -121,8 +121,8 @@ def test_harmless_messages_are_not_blamed(
     """chatter.py adds them. Of a right node, nothing but notes may be told."""
     words = f"-w {workload} {words} {PARTITIONS} -- {ROOT}/tests/nodes/{node} {fault}"
     run = simulate(tmp_path, ROOT / "tests" / "chatter.py", words)
-    judge(run)
-    found = tell(run)
+    judge_run(run)
+    found = explain(run)
     assert not [one for one in found if any(word in str(one) for word in WORDS)]
     assert fault or not [one for one in found if one.severity != "note"]
 
@@ -145,7 +145,7 @@ def test_at_the_end_each_thread_reads_once_the_nodes_have_recovered(
 def test_the_broadcast_node_reaches_the_figures_of_fly_io(tmp_path: Path) -> None:
     """Its challenges 3d and 3e ask for these figures, each for some of them."""
     challenge = "--node-count 25 --time-limit 5 --rate 100 --latency 100"
-    results = judge(operated(tmp_path, "broadcast", "broadcast.py", challenge)).results
+    results = judge_run(operated(tmp_path, "broadcast", "broadcast.py", challenge)).results
     latencies = get(results, "workload", "stable-latencies")  # in ms, by quantile
     assert latencies[0.5] < 400 and latencies[1] < 600
     assert get(results, "net", "servers", "msgs-per-op") < 20

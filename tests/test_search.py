@@ -1,0 +1,265 @@
+"""While a test runs, or after it, a small run that fails is found."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+from dataclasses import replace
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+from simulated import simulate
+from terminal import ENVIRONMENT, ROOT, runnable
+from workbench.explain import reasons
+from workbench.run import command_line, options
+from workbench.run.options import Options
+from workbench.search import shared, small, workers
+from workbench.search.finder import Finder, Order
+from workbench.search.shared import Usage, in_arguments
+from workbench.search.tiny import tiny as draw
+
+RIGHT = {  # arguments of right nodes
+    "broadcast": "-w broadcast --nemesis partition",
+    "counter": "-w g-counter --nemesis partition",
+    "echo": "-w echo",
+    "g_set": "-w g-set --nemesis partition",
+    "kafka": "-w kafka",
+    "lin_kv_proxy": "-w lin-kv",
+    "pn_counter": "-w pn-counter --nemesis partition",
+    "txn": "-w txn-rw-register --consistency-models read-committed",
+    "unique_ids": "-w unique-ids --nemesis partition",
+}
+
+
+class AtOnce(Executor):
+    """Does the work in this process, so that a search can be repeated."""
+
+    def submit(self, call: Callable[..., Any], /, *args: Any, **named: Any) -> Future[Any]:
+        future = Future[Any]()
+        future.set_result(call(*args, **named))
+        return future
+
+
+def parsed(name: str, words: str, *args: str) -> Options:
+    command = f"{words} --bin {ROOT}/tests/nodes/{name}.py --node-count 5 --simulate --seed 1"
+    return command_line.parse([*shlex.split(command), "--", *args])
+
+
+@pytest.mark.parametrize("anomaly", ["lost", "unheard of"])
+def test_a_lost_message_is_told_in_a_few_lines(
+    anomaly: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A run that fails in another way than is wanted is better than none."""
+    ticks = count()
+    monkeypatch.setattr(time, "monotonic", lambda: next(ticks) / 100)  # counts steps, not time
+    monkeypatch.setattr(workers, "start", lambda _: AtOnce())
+    opts = parsed("broadcast", RIGHT["broadcast"], "no-retry")
+    search = Finder(tmp_path, opts.seed)
+    search.find(Order(opts, 0, 10, small.Failure(small.INVALID, [anomaly])))
+    assert search.best
+    if anomaly == "lost":
+        texts = [line.text for line in search.best.told]
+        assert len(texts) <= 10
+        assert any("gossip" in text and "partition" in text for text in texts)
+    again = command_line.parse(options.words(search.best.opts))
+    found = small.attempt(again, tmp_path / "again")
+    assert found and found.told == search.best.told
+
+
+@pytest.mark.parametrize(("name", "fault"), [("broadcast", "no-gossip"), ("kafka", "skip")])
+def test_more_time_to_recover_may_change_what_the_last_reads_show(
+    name: str, fault: str, tmp_path: Path
+) -> None:
+    opts = replace(parsed(name, f"-w {name} --time-limit 5 --rate 100", fault), recovery=1.0)
+    found = small.attempt(opts, tmp_path / "run")
+    assert found and found.is_sure == (name == "kafka")
+
+
+@pytest.mark.parametrize(
+    ("times", "told"),
+    [(3, "This repeats it:\n"), (1, "This repeated it in 1 of 3 runs:\n"),
+     (0, "This is rare: the same test then passed 3 times.\n"), (None, "To try it again:\n")],
+)
+def test_a_command_is_shown_with_how_often_it_repeats_the_failure(
+    times: int | None, told: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    opts = parsed("unique_ids", "-w unique-ids --rate 50 --time-limit 1", "duplicate")
+    run = small.attempt(opts, tmp_path / "run")
+    assert run
+    text = small.tell(run._replace(times=times), tmp_path / "run")
+    assert told in text and ("test -w unique-ids" in text) == (times != 0)
+
+
+@pytest.mark.parametrize("name", RIGHT)
+def test_a_right_node_fails_in_no_small_run(name: str, tmp_path: Path) -> None:
+    opts, rng = parsed(name, RIGHT[name]), Random(name)
+    for number in range(40):
+        tiny = draw(opts, rng)
+        assert not small.attempt(tiny, tmp_path / str(number)), options.words(tiny)
+
+
+def wrong(folder: Path) -> Path:
+    """Writes a node that gives each id twice."""
+    return runnable(folder / "twice", f"""#!{sys.executable}
+import sys
+sys.path.append({str(ROOT)!r})
+from node import Node
+node, given = Node(), []
+
+@node.on("generate")
+def generate(msg):
+    given.append(msg)
+    node.reply(msg, {{"type": "generate_ok", "id": [node.node_id, (len(given) + 1) // 2]}})
+
+node.main()
+""")
+
+
+def processes(program: Path) -> list[str]:
+    """Returns the command lines that run a program."""
+    lines = []
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        with contextlib.suppress(OSError):  # it has ended meanwhile
+            lines.append(path.read_text(errors="replace"))
+    return [line for line in lines if str(program) in line]
+
+
+def started(node: Path, words: str) -> subprocess.Popen[str]:
+    """Starts a test of this node in its folder, with its output in a pipe."""
+    argv = [sys.executable, str(ROOT / "maelstrom"), "test", *words.split(), "--bin", str(node)]
+    return subprocess.Popen(
+        argv, cwd=node.parent, env={**ENVIRONMENT, "MAELSTROM_REPORT": "yes"}, text=True,
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+    )  # fmt: skip
+
+
+def until(begun: subprocess.Popen[str], text: str) -> str:
+    """Returns what a command prints until a line has this text."""
+    assert begun.stdout
+    lines = list[str]()
+    for line in begun.stdout:
+        lines.append(line)
+        if text in line:
+            break
+    return "".join(lines)
+
+
+def test_the_fault_of_real_nodes_is_seen_while_the_test_runs(tmp_path: Path) -> None:
+    node = wrong(tmp_path)
+    begun = started(node, "-w unique-ids --node-count 3 --time-limit 1000 --rate 50")
+    out = until(begun, "The test goes on.")
+    assert "generate_ok" in out and "A small test fails" in out, out
+    until(begun, "of 1000 s")
+    begun.send_signal(signal.SIGINT)
+    rest = until(begun, "no line has this")
+    assert begun.wait() and "A small test failed, as shown above." in rest
+    assert "generate_ok" not in rest
+    folder = tmp_path / "store" / "latest"
+    assert (folder / "small" / "node-logs" / "n0.log").exists()
+    assert "A small run that also fails" in (folder / "report.html").read_text()
+    assert not processes(node)
+    assert {path.name for path in folder.iterdir() if path.is_dir()} == {"node-logs", "small"}
+
+
+def test_ctrl_c_ends_the_search_beside_a_test(tmp_path: Path) -> None:
+    node = ROOT / "tests" / "nodes" / "broadcast.py"
+    link = runnable(tmp_path / "node", f"#!/bin/sh\nexec {sys.executable} {node} {tmp_path}\n")
+    begun = started(link, "-w broadcast --node-count 3 --time-limit 1000 --rate 10")
+    until(begun, "5 of 1000 s")
+    begun.send_signal(signal.SIGINT)
+    assert "cut short by SIGINT" in until(begun, "no line has this") and begun.wait() == 2
+    assert not processes(tmp_path)
+    assert {path.name for path in (tmp_path / "store/latest/").iterdir() if path.is_dir()} == {
+        "node-logs"
+    }
+
+
+def test_there_are_no_small_tests_if_their_nodes_would_share_a_file(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    program = f"file = open({str(data)!r}, 'w'); print(flush=True); input()"
+    nodes = list[subprocess.Popen[bytes]]()
+    for name in ("1", "2"):
+        (tmp_path / "tests" / name).mkdir(parents=True)
+        nodes.append(subprocess.Popen(
+            [sys.executable, "-c", program], cwd=tmp_path / "tests" / name,
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+        ))  # fmt: skip
+        assert nodes[-1].stdout and nodes[-1].stdout.readline()
+        assert Usage(tmp_path / "tests").shared() == (str(data) if name == "2" else "")
+    for node in nodes:
+        node.communicate(b"\n")
+    opts = parsed("broadcast", "-w broadcast", "--log", "/var/log/node")
+    assert in_arguments(opts) == "/var/log/node"
+    assert not in_arguments(parsed("broadcast", "-w broadcast", "--log", "{run}/node"))
+
+
+def test_small_tests_run_where_the_system_does_not_tell_what_they_share(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shared, "PROC", str(tmp_path / "no proc"))  # as on macOS
+    assert Usage(tmp_path).shared() == ""
+
+
+def test_a_node_that_a_small_test_lacks_is_no_fault(tmp_path: Path) -> None:
+    """A program may have a topology of its own, for the nodes of the given test."""
+    program = "node.on_init(lambda: node.send('n3', {'type': 'hello'}))"
+    for word, is_fault in ("", True), ("--small", False):
+        run = simulate(tmp_path, program, f"-w echo --time-limit 1 {word}")
+        assert run.facts.broken and bool(small.failure(run)) == is_fault
+
+
+def test_it_is_told_at_once_if_no_operation_is_ok(tmp_path: Path) -> None:
+    node = wrong(tmp_path)
+    node.write_text(node.read_text().replace("generate_ok", "generated"))
+    begun = started(node, "-w unique-ids --node-count 1 --time-limit 1000 --rate 50")
+    out = until(begun, "No generate operation has been ok yet: ")
+    assert 'its type must be "generate_ok", not "generated"' in out
+    begun.send_signal(signal.SIGINT)
+    assert begun.communicate() and begun.returncode
+
+
+def test_it_is_told_if_the_operations_of_a_kind_get_no_reply(tmp_path: Path) -> None:
+    program = "node.on('add', lambda msg: None)\n"
+    program += "node.on('read', lambda msg: node.reply(msg, {'type': 'read_ok', 'value': 0}))"
+    run = simulate(tmp_path, program, "-w g-counter --time-limit 30")
+    assert "No add operation was ok" in reasons.none_yet(run)
+    assert 'The reply that is wanted: {"type": "add_ok", ' in reasons.none_yet(run)
+
+
+def test_a_crash_is_told_before_the_search(tmp_path: Path) -> None:
+    """The node ends with a request that no small test has."""
+    node = wrong(tmp_path)
+    end = "given.append(msg)\n    if len(given) == 300:\n        import os; os._exit(3)"
+    node.write_text(node.read_text().replace("given.append(msg)", end))
+    begun = started(node, "-w unique-ids --node-count 1 --time-limit 1000 --rate 500")
+    assert "n0 ended by itself" in until(begun, "Looking for a small test")
+    begun.send_signal(signal.SIGINT)
+    assert begun.communicate() and begun.returncode == 255
+
+
+def test_ctrl_c_ends_only_the_search(tmp_path: Path) -> None:
+    node = wrong(tmp_path)
+    node.write_text(node.read_text().replace("(len(given) + 1) // 2", "len(given)"))
+    begun = started(node, "-w unique-ids --node-count 1 --time-limit 1 --rate 20 --search 1000")
+    until(begun, "Looking for a small test")
+    begun.send_signal(signal.SIGINT)
+    assert "Everything looks good!" in until(begun, "no line has this")
+    assert begun.wait() == 0 and not processes(node)
+
+
+def test_a_command_means_its_options() -> None:
+    opts, rng = parsed("broadcast", RIGHT["broadcast"]), Random(1)
+    for _ in range(50):
+        tiny = draw(opts, rng)
+        again = command_line.parse(options.words(tiny))
+        assert replace(again, command=(), notes=()) == replace(tiny, command=())

@@ -1,0 +1,68 @@
+"""The first reason for a verdict: its sentence, operations and messages, and when it has shown."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+
+from ..files.finding import Finding
+from ..files.history import Pair
+from ..run.record import Record
+
+
+def _reason(record: Record) -> Finding | None:
+    """Returns the first reason for the verdict, if possible one that names operations."""
+    findings = record.facts.judged
+    if record.facts.early:  # with --strict, a warning may be the reason
+        return next((finding for finding in findings if finding.text == record.facts.broken), None)
+    reasons = [finding for finding in findings if finding.severity == "reason"]
+    return min(reasons, key=lambda reason: not reason.operations, default=None)
+
+
+def sentence(record: Record) -> str:
+    """Returns why a run failed, with the clients as its messages name them."""
+    reason, named = _reason(record), indices(record)
+    why = "\n".join([reason.text, *filter(None, [reason.remedy])]) if reason else record.facts.early
+    for event in record.history:
+        if event.index in named:
+            why = re.sub(rf"[Pp]rocess {event.process}\b", record.client_of(event), why)
+    needs_others = record.options.node_count > 1 and record.workload.keeps
+    if needs_others and not record.between_servers:
+        why += "\nThe nodes sent no message to each other."
+    return re.sub(r" \(event \d+\)", "", why)
+
+
+def indices(record: Record) -> Sequence[int]:
+    """Returns the indices of the events in the history that the reason names."""
+    reason = _reason(record)
+    return reason.operations if reason else ()
+
+
+def operations(record: Record) -> list[Pair]:
+    """Returns the ended operations that the reason names, in the order in which they began."""
+    pairs = filter(None, map(record.operations.get, indices(record)))
+    return sorted(pairs, key=lambda pair: pair[1].index)
+
+
+def message_ids(record: Record) -> set[int]:
+    """Returns the messages that the reason names, and those of its operations."""
+    reason = _reason(record)
+    ids = {*reason.messages} if reason else set()
+    for ended, begun in operations(record):
+        client = record.client_of(ended)
+        during = (sent for sent in record.messages if begun.time <= sent.sent <= ended.time)
+        ids |= {message.id for message in during if client in (message.src, message.dest)}
+    return ids
+
+
+def end(record: Record) -> float:
+    """Returns the time in ns at which the failure has shown itself; infinite if that is not known.
+
+    A reason with one operation may be about something that is missing until the end.
+    """
+    reason = _reason(record)
+    if reason and reason.messages and reason.time is not None:
+        return reason.time
+    pairs = operations(record) if len(indices(record)) > 1 else ()
+    return max((completion.time for completion, _ in pairs), default=math.inf)

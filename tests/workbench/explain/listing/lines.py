@@ -1,0 +1,153 @@
+"""The lines of a listing: one for each message, and some for what happened around them."""
+
+from __future__ import annotations
+
+import math
+import re
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from ...files import life
+from ...files.journal import Sent
+from ...run.record import Record
+from .. import contradiction
+from .exchanges import CHANGES, OLD, Exchange, chosen, old_values
+from .weights import weighed
+from .wording import IDS, LONG, LONGEST, seconds, values_in, words
+
+
+class Line(NamedTuple):
+    """A line of the listing. Lines are sorted by their fields."""
+
+    time: int  # ns
+    id: int  # of the message; -1 for none
+    names: tuple[str, ...]  # the sender and the receivers, or a node
+    text: str
+    weight: float  # infinite if the reason for the verdict is about it
+
+
+class Timelines:
+    """What each node, service and client has sent and got, in the order of time."""
+
+    def __init__(self, exchanges: Sequence[Exchange]) -> None:
+        self._events = defaultdict[str, list[tuple[int, int]]](list)  # time and id of a message
+        for message in (message for exchange in exchanges for message in exchange.both):
+            self._events[message.src].append((message.sent, message.id))
+            self._events[message.dest] += [(time, message.id) for time in message.received]
+        for events in self._events.values():
+            events.sort()
+
+    def has_news(self, name: str, since: Sent, time: int, until: Sent) -> bool:
+        """Tells whether someone sent or got a later message, before another one at this time."""
+        events = self._events[name]
+        first = bisect_left(events, (since.sent, since.id))
+        return any(id > since.id for _, id in events[first : bisect_left(events, (time, until.id))])
+
+    def is_at_once(self, request: Sent, reply: Sent) -> bool:
+        """Tells whether neither side did or learned anything else until the reply came."""
+        return bool(
+            request.received and reply.received
+            and not self.has_news(request.src, request, reply.received[0], reply)
+            and not self.has_news(request.dest, request, reply.sent, reply)
+        )  # fmt: skip
+
+
+def of_messages(record: Record) -> Iterator[Line]:
+    """Yields a line for each message, or for a request and its reply."""
+    exchanges, old = chosen(record), {*old_values(record)}
+    marked, values = contradiction.message_ids(record), {*values_in(contradiction.sentence(record))}
+    timelines = Timelines(exchanges)
+    answers = [message for message in record.messages
+               if message.id in marked and record.is_client(message.dest)]  # fmt: skip
+    last_arrival = Counter[tuple[str, str]]()  # by sender and receiver
+
+    def text(message: Sent) -> str:
+        longest = LONGEST if message.id in marked else LONG
+        return words(message, longest, values) + OLD * (message.id in old)
+
+    def fate(message: Sent) -> str:
+        """Says that a message was lost, or when it arrived, if the order of the lines hides it."""
+        link, before = (message.src, message.dest), last_arrival[message.src, message.dest]
+        last_arrival[link] = max([before, *message.received])
+        if message.lost:
+            return f"  ✗ {'its receiver was down' if message.lost == 'down' else message.lost}"
+        if not message.received:
+            return "  ✗ under way at the end"
+        time = message.received[0]
+        if time >= before and not timelines.has_news(message.dest, message, time, message):
+            return ""
+        when = "a moment later" if seconds(time) == seconds(message.sent) else f"at {seconds(time)}"
+        missed = [f", after {answer.src} answered {answer.dest}" for answer in answers
+                  if answer.src == message.dest and message.sent <= answer.sent < time]  # fmt: skip
+        return f"  (arrives {when}{''.join(missed[-1:])})"
+
+    def line(message: Sent, rest: str, weight: float) -> Line:
+        weight = math.inf if message.id in marked else weight
+        names = message.src, message.dest
+        return Line(message.sent, message.id, names, text(message) + rest, weight)
+
+    for exchange, weight in zip(exchanges, weighed(record, exchanges), strict=True):
+        request, reply, repetitions = exchange.first, exchange.reply, exchange.repetitions
+        is_routine = repetitions and not exchange.has_client
+        if reply and (is_routine or timelines.is_at_once(request, reply)):
+            weight = math.inf if reply.id in marked else weight
+            yield line(request, f"  → {text(reply)}{repetitions}", weight)
+        else:
+            yield line(request, fate(request) + repetitions, weight)
+            if reply:
+                yield line(reply, fate(reply), weight / 2)
+
+
+def of_kills_and_pauses(record: Record) -> Iterator[Line]:
+    end = contradiction.end(record)
+    for time, node, change in life.changes(record.history):
+        if time <= end:
+            yield Line(time, -1, (node,), f"--- {change}", 1)
+
+
+def of_network(record: Record) -> list[Line]:
+    """Returns lines on what came twice, on the ends of faults, and on what never came."""
+    end = contradiction.end(record)
+    lines = [*_copies(record), *_ends_of_faults(record)]
+    return [*(line for line in lines if line.time <= end), *_never_came(record)]
+
+
+def _copies(record: Record) -> Iterator[Line]:
+    """A node has passed a client's change on, and the network has delivered it twice."""
+    kinds = {event.f for event in record.history}
+    for message in record.between_servers:
+        for time in message.received[1:]:
+            if message.type in kinds and CHANGES.search(message.body):
+                text = f"--- got this a second time from {message.src}: {words(message, LONG)}"
+                yield Line(time, -1, (message.dest,), text, 1)
+
+
+def _ends_of_faults(record: Record) -> Iterator[Line]:
+    """Each fault ends, after the last message that it has lost."""
+    last_loss = {message.lost: message.sent for message in record.messages}  # by fault
+    for event in record.history:
+        fault = event.f.removeprefix("stop-")
+        if last_loss.get(fault, math.inf) <= event.time:
+            yield Line(event.time, len(record.messages), ("",), f"--- the {fault} ends", 1)
+            del last_loss[fault]
+
+
+def _never_came(record: Record) -> Iterator[Line]:
+    """The last operation misses a value of the first one, and no message brought it to its node."""
+    pairs = contradiction.operations(record)
+    nodes = [record.options.node_of(int(begun.process)) for _, begun in pairs]
+    if len(pairs) < 2 or nodes[0] == nodes[-1] or not record.is_whole:
+        return
+    (_, write), (result, read), node = pairs[0], pairs[-1], nodes[-1]
+    missed = {*values_in(str(write.value))} - {*values_in(str(result.value))}
+    if len(missed) != 1 or not any(ended.time <= read.time for ended, _ in pairs):
+        return
+    (value,) = missed
+    bodies = [IDS.sub("", sent.body) for sent in record.between_servers if sent.dest == node
+              and any(write.time <= time <= read.time for time in sent.received)]  # fmt: skip
+    if not re.search(rf"(?<!\d){value}(?!\d)", "\n".join(bodies)):
+        nothing = f"nothing with {value}" if bodies else "nothing"
+        text = f"--- got {nothing} from other nodes since {seconds(write.time)}"
+        yield Line(read.time, -1, (node,), text, 1)

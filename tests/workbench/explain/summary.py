@@ -1,0 +1,69 @@
+"""The table at the end of a run: its operations by kind and outcome, and their latencies."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+
+from ..clock import milliseconds
+from ..files.history import OUTCOMES, Op, Operation, clients, operations
+from ..judge.verdict import Results, get
+
+HEADS = ("", "operations", "ok", "failed", "unknown", "median", "p95", "max")
+PARTS = (0.5, 0.95, 1)  # quantiles of the latencies: median, p95, max
+
+
+def quantile(ordered: Sequence[float], part: float) -> float:
+    """Returns a quantile of sorted numbers: the smallest that a `part` of them does not exceed."""
+    return ordered[max(0, math.ceil(part * len(ordered)) - 1)]
+
+
+def summary(history: Sequence[Op], results: Results) -> list[str]:
+    """Returns the lines of the table; none if no operation completed."""
+    done = operations(clients(history))
+    if not get(results, "stats", "count"):
+        return []
+    rows = table(done)
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    share = get(results, "availability", "ok-fraction")
+    messages = get(results, "net", "servers", "msgs-per-op")
+    between = f"{messages:,.2f} messages between servers for an operation{_stable(results)}."
+    return [
+        *("  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
+          for name, *cells in rows),
+        f"{share:.1%} of the operations were ok. The latencies are of ok operations, in ms.",
+        *([between] if messages else []),
+    ]  # fmt: skip
+
+
+def table(done: Iterable[Operation]) -> list[list[str]]:
+    """Counts operations by kind and outcome, with the latencies of those that were ok.
+
+    Operations that were in flight at the end count as unknown.
+    """
+    kinds: dict[str, list[Operation]] = defaultdict(list)
+    for op in done:
+        kinds[op.f].append(op)
+    rows = sorted(kinds.items())
+    if len(rows) > 1:
+        rows.append(("all", [op for ops in kinds.values() for op in ops]))
+    cells = [[*HEADS]]
+    for name, ops in rows:
+        count = Counter(op.type for op in ops)
+        took = sorted(op.took for op in ops if op.type == "ok")
+        numbers = [len(ops), *(count[type] for type in OUTCOMES)]
+        times = [milliseconds(quantile(took, part)) if took else "-" for part in PARTS]
+        cells.append([name, *(f"{number:,}" for number in numbers), *times])
+    return cells
+
+
+def _stable(results: Results) -> str:
+    """Names the stable latencies of broadcast and g-set, in ms, which a challenge limits.
+
+    If elements are lost, the latencies of the others would look like a slow spreading.
+    """
+    latencies = get(results, "workload", "stable-latencies")
+    if not latencies or get(results, "workload", "lost"):
+        return ""
+    return f"; stable latencies: median {latencies[0.5]:,} ms, maximum {latencies[1]:,} ms"

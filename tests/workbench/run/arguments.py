@@ -1,0 +1,118 @@
+"""Converts the arguments of all commands, and says what is wrong with one."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import re
+import sys
+from collections.abc import Collection
+from difflib import get_close_matches
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+from . import schedule
+from .services import TYPES
+
+CRASHED = 255  # Maelstrom's exit status for a test that could not be run
+MOST = 10**10  # largest number of an option: 300 years in seconds
+LONG = 100  # characters of a wrong number in an error text
+NAME = re.compile(r"(?!c\d+$)[\w.-]+")  # of a node; clients are c0, c1, ...
+Number = TypeVar("Number", int, float)
+
+
+def program() -> str:
+    """Returns the launcher as the user has typed it."""
+    typed = sys.argv[0]
+    return typed if Path(typed).name == "maelstrom" else "./maelstrom"
+
+
+class Parser(argparse.ArgumentParser):
+    """A parser that exits with Maelstrom's status for a test that could not be run."""
+
+    def error(self, message: str) -> None:  # type: ignore[override]
+        known = [name for action in self._actions for name in action.option_strings]
+        like = [name for word in message.split() for name in get_close_matches(word, known, 1)]
+        wrong = message.startswith("unrecognized") and like
+        hint = f"; did you mean {', '.join(like)}?" if wrong else ""
+        self.print_usage(sys.stderr)
+        self.exit(CRASHED, f"{self.prog}: error: {message}{hint}\n")
+
+
+def number(kind: type[Number], text: str, least: float = 0, most: float = MOST) -> Number:
+    """Converts a number from `least` to `most`."""
+    try:
+        if least <= (value := kind(text)) <= most:
+            return value
+    except ValueError:
+        pass
+    name = "whole number" if kind is int else "number"
+    raise argparse.ArgumentTypeError(
+        f"must be a {name} from {least:g} to {most:,}, not {text[:LONG]!r}"
+    )
+
+
+amount = partial(number, float)
+probability = partial(number, float, most=1)
+count = partial(number, int, least=1)
+
+
+def operations(text: str) -> str:
+    """Checks that a text has operations."""
+    try:
+        schedule.steps(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
+    return text
+
+
+def availability(text: str) -> float:
+    """Converts a fraction, or the word total."""
+    return 1.0 if text == "total" else probability(text)
+
+
+def listed(text: str) -> tuple[str, ...]:
+    """Splits a text at commas, with blanks around them or not."""
+    return tuple(dict.fromkeys(filter(None, re.split(r"\s*,\s*", text.strip()))))
+
+
+def names(known: Collection[str], text: str) -> tuple[str, ...]:
+    """Converts comma-separated names."""
+    given = listed(text)
+    if unknown := [name for name in given if name not in known]:
+        raise argparse.ArgumentTypeError(
+            f"unknown: {', '.join(unknown)}; choose from {', '.join(known)}"
+        )
+    return given
+
+
+def node_names(text: str) -> tuple[str, ...]:
+    """Converts the comma-separated names of nodes."""
+    given = listed(text)
+    if wrong := [name for name in given if not NAME.fullmatch(name) or name in TYPES]:
+        raise argparse.ArgumentTypeError(
+            f"a node cannot be named {wrong[0]!r}: take names such as n1, but not those of clients "
+            f"(c1) and services ({', '.join(TYPES)})"
+        )
+    return given
+
+
+def names_in(path: str) -> tuple[str, ...]:
+    """Reads the names of nodes from a file that has one in each line."""
+    return node_names(",".join(Path(path).read_text("utf-8").split()))
+
+
+def models(text: str) -> tuple[str, ...]:
+    """Splits the names of consistency models at commas between blanks, as Maelstrom does."""
+    return tuple(text.split(" , "))
+
+
+def constants(text: str) -> dict[str, float]:
+    """Converts comma-separated NAME=NUMBER pairs."""
+    try:
+        pairs = (item.split("=") for item in filter(None, text.split(",")))
+        return {name: json.loads(number) for name, number in pairs}
+    except ValueError as error:
+        problem = f"must be NAME=NUMBER,NAME=NUMBER, not {text!r}"
+        raise argparse.ArgumentTypeError(problem) from error

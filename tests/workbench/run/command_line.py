@@ -1,0 +1,180 @@
+"""Makes the Options of a test from its command line, and says how to mend a wrong one."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shutil
+import sys
+from collections.abc import Sequence
+from functools import cache
+from pathlib import Path
+
+from .arguments import LONG, Parser, names_in, node_names, program
+from .nemesis import KINDS, ONLY_SIMULATED, TARGETS
+from .options import MOST_CLIENTS, NODES, Options, only_here, parser
+from .workloads import WORKLOADS, description
+
+JAVA = {".java": "{path}", ".jar": "-jar {path}", ".class": "-cp {folder} {name}"}
+# En dash, em dash and minus sign. Web pages and word processors put them in the place of hyphens.
+LONG_DASHES = "\u2013\u2014\u2212"
+NO_SSH = "the nodes run on this machine, without SSH"
+WITHOUT_EFFECT = {  # Jepsen's options that change nothing here, and why
+    "--username USER": NO_SSH,
+    "--password PASSWORD": NO_SSH,
+    "--ssh-private-key FILE": NO_SSH,
+    "--strict-host-key-checking": NO_SSH,
+    "--no-ssh": NO_SSH,
+    "--leave-db-running": "the nodes end with the test",
+    "--logging-json": "jepsen.log is text",
+}
+
+
+def parse(argv: Sequence[str]) -> Options:
+    """Parses a command line. A wrong one exits with a message and status 255."""
+    argv = list(argv)
+    split = argv.index("--") if "--" in argv else len(argv)
+    _describe_workload(argv[:split])
+    given, others = _parsed(argv[:split])
+    path = _binary(given.bin)
+    node_count = given.node_count or len(given.nodes)
+    concurrency = _concurrency(given, node_count)
+    _verify(given)
+    notes: list[str] = given.notes
+    if not any(word.startswith(("-w", "--workload")) for word in argv[:split]):
+        notes.append(f"no -w: the workload is {given.workload}")
+    each = WORKLOADS[given.workload].threads_per_node
+    if not given.concurrency and each > 1:
+        notes.append(f"no --concurrency: {given.workload} takes {each}n, {concurrency} clients")
+    if strays := _strays(argv[split + 1 :]):
+        notes.append(f"options of the test belong before --; the nodes get {', '.join(strays)}")
+    computed = {
+        "bin": path,
+        "node_count": node_count,
+        "nodes": () if given.node_count else given.nodes,
+        "concurrency": concurrency,
+        "notes": tuple(notes),
+        "seed": int.from_bytes(os.urandom(4), "big") if given.seed is None else given.seed,
+        "args": (*others, *argv[split + 1 :]),
+    }
+    seed = () if given.seed is not None else ("--seed", str(computed["seed"]))
+    computed["command"] = (program(), "test", *argv[:split], *seed, *argv[split:])
+    return Options(**(vars(given) | computed))
+
+
+def _parsed(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
+    """Parses the words before `--`. Also returns those that are no options.
+
+    The binary gets them, as in Maelstrom (maelstrom.core/add-args).
+    """
+    p = parser()
+    for word in words:
+        if word.startswith(tuple(LONG_DASHES)):
+            name = word.strip(f"-{LONG_DASHES}")
+            p.error(
+                f"{word} begins with a long dash, which is no hyphen: type "
+                f"{'-' if len(name) == 1 else '--'}{name}"
+            )
+    given, others = p.parse_known_args(words)
+    more, others = jepsen().parse_known_args(others)
+    if any(word.startswith("-") for word in others):
+        p.error(f"unrecognized arguments: {' '.join(others)}")
+    nodes = () if given.nodes is NODES else given.nodes
+    given.nodes = tuple(dict.fromkeys([*more.nodes_file, *nodes, *more.node])) or NODES
+    given.notes = [f"{name.split()[0]} has no effect: {why}"
+                   for name, why in WITHOUT_EFFECT.items() if getattr(more, name)]  # fmt: skip
+    return given, others
+
+
+def _strays(words: Sequence[str]) -> list[str]:
+    """Returns Maelstrom's options among the arguments for the binary.
+
+    The short ones, and those that only this bench has, are more likely meant for the binary.
+    """
+    known = {name for action in parser()._actions for name in action.option_strings} - only_here()
+    given = [word.split("=")[0] for word in words if word.startswith("--")]
+    return [name for name in given if name in known]
+
+
+def _binary(text: str) -> Path:
+    """Returns the path of --bin, which must be a file that can be run."""
+    path, why = Path(text).resolve(), ""
+    if not path.is_file():
+        why = f"{text} {'is a folder' if path.is_dir() else 'does not exist'}"
+        near = path.glob("*") if path.is_dir() else Path().glob(f"*/{path.name}")
+        programs = (file for file in sorted(near) if file.is_file() and os.access(file, os.X_OK))
+        if found := next(programs, None) or shutil.which(text):
+            why += f"; did you mean --bin {os.path.relpath(found) if path.is_dir() else found}?"
+        if " " in text:  # nodes run in another folder, so a script needs whole paths
+            words = " ".join(str(Path(word).resolve()) if Path(word).is_file() else word
+                             for word in text.split())  # fmt: skip
+            why += f"; it takes one file: write a script with the lines #!/bin/sh and exec {words}"
+    elif path.suffix in JAVA and not path.read_bytes().startswith(b"#!"):
+        start = JAVA[path.suffix].format(path=path, folder=path.parent, name=path.stem)
+        why = f"takes a script: write one with the lines #!/bin/sh and exec java {start}"
+    elif not os.access(path, os.X_OK):
+        why = f"{text} is not executable: chmod +x {text}, or give the program that is compiled "
+        why += "from it"
+        if os.statvfs(path).f_flag & getattr(os, "ST_NOEXEC", 0):  # macOS does not tell
+            why = f"{text} cannot be run, because its file system is mounted noexec: copy it to "
+            why += "another one"
+    if why:
+        parser().error(f"--bin {why}")
+    return path
+
+
+def _verify(given: argparse.Namespace) -> None:
+    """Refuses options that need --simulate, and empty lists of what the nemesis may choose from."""
+    simulated = [name for name in given.nemesis if name in ONLY_SIMULATED]
+    if simulated and not given.simulate:
+        parser().error(f"--nemesis {','.join(simulated)} needs --simulate")
+    if given.constants and not given.simulate:
+        parser().error("--constants needs --simulate")
+    for name, known in ("partition_kinds", KINDS), ("kill_targets", TARGETS):
+        if not getattr(given, name):
+            parser().error(f"--{name.replace('_', '-')} needs at least one of {', '.join(known)}")
+
+
+def _describe_workload(words: Sequence[str]) -> None:
+    """Prints the page of a workload and exits, if the words are `-w WORKLOAD --help`."""
+    p = Parser(add_help=False, allow_abbrev=False)
+    p.add_argument("-w", "--workload", nargs="?")
+    p.add_argument("-h", "--help", action="store_true")
+    given, _ = p.parse_known_args(words)
+    if given.help and given.workload in WORKLOADS:
+        print(description(given.workload))
+        print(f"Example: ./maelstrom test -w {given.workload} --bin FILE --time-limit 10 --rate 10")
+        print("Options: ./maelstrom test --help")
+        sys.exit(0)
+
+
+def _concurrency(given: argparse.Namespace, node_count: int) -> int:
+    """Returns the number of clients. Some workloads need a multiple of the number of nodes."""
+    each = WORKLOADS[given.workload].threads_per_node
+    text = given.concurrency or f"{each}n"
+    match = re.fullmatch(r"0*([1-9][0-9]*)(n?)", text)
+    clients = int(match[1][:LONG]) * (node_count if match[2] else 1) if match else 0
+    if not 1 <= clients <= MOST_CLIENTS:
+        parser().error(
+            "argument --concurrency: must be a whole number, and may end in n (a number for each "
+            f"node), for example 10 or 4n, and make 1 to {MOST_CLIENTS:,} clients, not {text!r}"
+        )
+    if each > 1 and clients % (each * node_count):
+        parser().error(
+            f"--concurrency {text} makes {clients} clients, but {given.workload} needs a multiple "
+            f"of {each * node_count}, {each} for each node: {each}n, {2 * each}n, ..."
+        )
+    return clients
+
+
+@cache
+def jepsen() -> Parser:
+    """Returns the parser of Jepsen's options that are accepted for its users, but not recorded."""
+    p = Parser(prog=parser().prog, usage=parser().usage, add_help=False, allow_abbrev=False)
+    p.add_argument("--nodes-file", type=names_in, default=())
+    p.add_argument("-n", "--node", type=node_names, action="extend", default=[])
+    for words in WITHOUT_EFFECT:
+        name, *value = words.split()
+        p.add_argument(name, dest=words, action="store" if value else "store_true")
+    return p
