@@ -51,15 +51,15 @@ class Keyword:
     """
 
     __slots__ = ("name",)
-    _known: ClassVar[dict[str, Keyword]] = {}
+    _by_name: ClassVar[dict[str, Keyword]] = {}
     name: str
 
     def __new__(cls, name: str) -> Keyword:
-        known = cls._known.get(name)
-        if known is None:
-            known = cls._known[name] = super().__new__(cls)
-            known.name = name
-        return known
+        keyword = cls._by_name.get(name)
+        if keyword is None:
+            keyword = cls._by_name[name] = super().__new__(cls)
+            keyword.name = name
+        return keyword
 
     def __reduce__(self) -> tuple[type, tuple[str]]:
         return Keyword, (self.name,)
@@ -266,8 +266,8 @@ def pretty(value: Any, width: int = 80, indent: int = 0) -> str:
         return f"[{newline.join(pretty(item, width, indent + 1) for item in value)}]"
     entries = []
     for key, item in value.items():
-        beside = f"{dumps(key)} {dumps(item)}"
-        if indent + 1 + len(beside) > width and isinstance(item, _COLLECTIONS):
-            beside = f"{dumps(key)}{newline}{pretty(item, width, indent + 1)}"
-        entries.append(beside)
+        entry = f"{dumps(key)} {dumps(item)}"
+        if indent + 1 + len(entry) > width and isinstance(item, _COLLECTIONS):
+            entry = f"{dumps(key)}{newline}{pretty(item, width, indent + 1)}"
+        entries.append(entry)
     return f"{{{f',{newline}'.join(entries)}}}"

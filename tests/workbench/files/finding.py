@@ -23,9 +23,9 @@ class Finding:
     time: int | None = None  # ns
     operations: tuple[int, ...] = ()  # indices in the history
     messages: tuple[int, ...] = ()  # ids
-    topic: str = ""  # of equal findings only the first is told: those of one cause and one topic
+    topic: str = ""  # of the findings with the same cause and topic, only the first is told
     count: int = 1
-    missing: bool = False  # it tells what is missing, and later operations could still show that
+    missing: bool = False  # whether it reports a lack that later operations could still fill
 
     def to_edn(self) -> dict[Keyword, Any]:
         """Returns the entries that say something, for results.edn."""

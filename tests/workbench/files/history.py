@@ -109,13 +109,13 @@ def paired(ops: Iterable[Op], pending: dict[int | str, Op] | None = None) -> Ite
         if op.type == "invoke":
             pending[op.process] = op
         elif isinstance(op.process, int):  # events of the nemesis have no invocation
-            begun = pending.pop(op.process, op if op.f == "txn" else None)
-            if begun is None or begun.f != op.f:
+            invocation = pending.pop(op.process, op if op.f == "txn" else None)
+            if invocation is None or invocation.f != op.f:
                 raise HistoryError(
                     f"process {op.process} completes a {op.f} (index {op.index}) that it did not "
                     "invoke"
                 )
-            yield op, begun
+            yield op, invocation
 
 
 def operations(ops: Iterable[Op], until: int = 0) -> list[Operation]:
@@ -125,32 +125,33 @@ def operations(ops: Iterable[Op], until: int = 0) -> list[Operation]:
     HistoryError for a completion without an invocation, and for a cas without two values.
     """
     events = list(ops)
-    ended = {begun.index: op for op, begun in paired(events)}
+    completions = {invocation.index: op for op, invocation in paired(events)}
     return [
-        _operation(op, ended.get(op.index) or Op(op.process, "info", op.f, None, until, 0))
+        _operation(op, completions.get(op.index) or Op(op.process, "info", op.f, None, until, 0))
         for op in events
-        if op.type == "invoke" or ended.get(op.index) is op
+        if op.type == "invoke" or completions.get(op.index) is op
     ]
 
 
-def _operation(begun: Op, ended: Op) -> Operation:
-    if begun.f == "cas" and not (isinstance(begun.value, list) and len(begun.value) == 2):
+def _operation(invocation: Op, completion: Op) -> Operation:
+    is_pair = isinstance(invocation.value, list) and len(invocation.value) == 2
+    if invocation.f == "cas" and not is_pair:
         raise HistoryError(
-            f"the value of the cas at index {begun.index} must be [from to], "
-            f"not {show(begun.value)}"
+            f"the value of the cas at index {invocation.index} must be [from to], "
+            f"not {show(invocation.value)}"
         )
     # The invocation has the argument, the completion has the result.
-    saw = ended.type == "ok" and begun.f not in ("write", "cas")
+    has_result = completion.type == "ok" and invocation.f not in ("write", "cas")
     return Operation(
-        begun.process,
-        begun.f,
-        value=ended.value if saw else begun.value,
-        type=ended.type,
-        start=begun.time,
-        end=ended.time,
-        start_index=begun.index,
-        end_index=None if ended.type == "info" else ended.index,
-        error=ended.error,
+        invocation.process,
+        invocation.f,
+        value=completion.value if has_result else invocation.value,
+        type=completion.type,
+        start=invocation.time,
+        end=completion.time,
+        start_index=invocation.index,
+        end_index=None if completion.type == "info" else completion.index,
+        error=completion.error,
     )
 
 
@@ -307,13 +308,13 @@ def read(path: Path) -> list[Op]:
 
     Raises HistoryError if there is none, or more than one.
     """
-    found = histories(path)
-    if len(found) > 1:
+    recordings = histories(path)
+    if len(recordings) > 1:
         raise HistoryError(
-            f"{path} holds {len(found):,} histories, a line each, where one is wanted; "
+            f"{path} holds {len(recordings):,} histories, a line each, where one is wanted; "
             "`maelstrom check` judges them all"
         )
-    return found[0].ops()
+    return recordings[0].ops()
 
 
 def _from_edn(text: str, cut_off: bool) -> list[Op]:
@@ -322,12 +323,12 @@ def _from_edn(text: str, cut_off: bool) -> list[Op]:
     `cut_off`: the last line may end inside an event, which is then skipped.
     """
     ops: list[Op] = []
-    asked: dict[Any, Op] = {}  # last invocation of each process
+    invocations: dict[Any, Op] = {}  # last invocation of each process
     try:
         for line, form in edn.numbered(text):
             for entry in form if isinstance(form, list) else [form]:
                 try:
-                    op = _event(entry, len(ops), asked)
+                    op = _event(entry, len(ops), invocations)
                     if ops and op.index <= ops[-1].index:
                         why = f"each index must be greater than the last one, {ops[-1].index}"
                         raise ValueError(why)
@@ -339,10 +340,10 @@ def _from_edn(text: str, cut_off: bool) -> list[Op]:
     except EDNError as error:
         if not (ops and cut_off and error.cut_off):
             raise
-    return _with_keys(_usual(ops))
+    return _with_keys(_normalise(ops))
 
 
-def _usual(ops: list[Op]) -> list[Op]:
+def _normalise(ops: list[Op]) -> list[Op]:
     """Numbers processes that have names, and turns fractional times from seconds into ns."""
     numbers = count(1 + max((int(op.process) for op in clients(ops)), default=-1))
     names = defaultdict[int | str, int](lambda: next(numbers))
@@ -368,23 +369,23 @@ def _with_keys(ops: list[Op]) -> list[Op]:
     keys = {op.index: key for op in events if (key := op.extra("key")) is not None}
     if not keys or all(_has_key(op) for op in events if op.type == "invoke"):
         return ops
-    for op, begun in paired(events):
-        for event, other in (op, begun), (begun, op):
+    for op, invocation in paired(events):
+        for event, other in (op, invocation), (invocation, op):
             if other.index in keys:
                 keys.setdefault(event.index, keys[other.index])
-    if lacking := next((op for op in events if op.index not in keys), None):
+    if keyless := next((op for op in events if op.index not in keys), None):
         raise HistoryError(
-            f"the {lacking.f} at index {lacking.index} has no field key, which other operations "
+            f"the {keyless.f} at index {keyless.index} has no field key, which other operations "
             "have: add it"
         )
     return [replace(op, value=[keys[op.index], op.value]) if op.index in keys else op for op in ops]
 
 
-def _event(form: Any, index: int, asked: dict[Any, Op]) -> Op:
+def _event(form: Any, index: int, invocations: dict[Any, Op]) -> Op:
     """Makes an event of a map. Raises ValueError for a missing or wrong entry.
 
-    `asked` has the last invocation of each process, for completions without an f or a value. Only
-    an ok transaction must have a value: without it, nobody knows the result of its reads.
+    `invocations` has the last invocation of each process, for completions without an f or a value.
+    Only an ok transaction must have a value: without it, nobody knows the result of its reads.
     """
     if not isinstance(form, dict):
         raise ValueError("it must be a map")
@@ -401,12 +402,12 @@ def _event(form: Any, index: int, asked: dict[Any, Op]) -> Op:
         raise ValueError(f'its value is not read: rename "{name}" to "value"')
 
     def get(name: str, kind: Any, default: Any = None) -> Any:
-        found = form.get(Keyword(name), default)
-        if not isinstance(found, kind) or isinstance(found, bool):
-            what = "an integer" if kind is int else "a number"
-            what = "a keyword, or a string in JSON" if kind is Keyword else what
-            raise ValueError(f":{name} must be {what}, not {show(found)}")
-        return found
+        entry = form.get(Keyword(name), default)
+        if not isinstance(entry, kind) or isinstance(entry, bool):
+            expected = "an integer" if kind is int else "a number"
+            expected = "a keyword, or a string in JSON" if kind is Keyword else expected
+            raise ValueError(f":{name} must be {expected}, not {show(entry)}")
+        return entry
 
     # The histories of Elle's README have only transactions. Then :f says nothing, and each
     # completion without a :process is one of a process of its own.
@@ -414,18 +415,18 @@ def _event(form: Any, index: int, asked: dict[Any, Op]) -> Op:
     is_transaction = isinstance(value, list) and all(
         isinstance(mop, list) and mop and isinstance(mop[0], Keyword) for mop in value
     )
-    usual = Keyword("txn") if is_transaction else None
+    default_f = Keyword("txn") if is_transaction else None
     type_ = get("type", Keyword).name
-    process = form.get(Keyword("process"), index if usual and type_ != "invoke" else None)
+    process = form.get(Keyword("process"), index if default_f and type_ != "invoke" else None)
     if type_ not in TYPES:
         raise ValueError(f":type must be invoke, ok, fail or info, not {type_[:40]}")
-    who = process.name if isinstance(process, Keyword) else get("process", int, process)
-    begun = asked.get(who) if type_ != "invoke" else None
-    f = get("f", Keyword, Keyword(begun.f) if begun else usual).name
-    if begun and Keyword("value") not in form and (type_, f) != ("ok", "txn"):
-        value = begun.value
+    process_id = process.name if isinstance(process, Keyword) else get("process", int, process)
+    invocation = invocations.get(process_id) if type_ != "invoke" else None
+    f = get("f", Keyword, Keyword(invocation.f) if invocation else default_f).name
+    if invocation and Keyword("value") not in form and (type_, f) != ("ok", "txn"):
+        value = invocation.value
     op = Op(
-        process=who,
+        process=process_id,
         type=type_,
         f=f,
         value=value,
@@ -435,7 +436,7 @@ def _event(form: Any, index: int, asked: dict[Any, Op]) -> Op:
         extras={key: item for key, item in form.items() if key not in FIELDS} or None,
     )
     if type_ == "invoke":
-        asked[who] = op
+        invocations[process_id] = op
     return op
 
 
@@ -457,9 +458,9 @@ def _of_json(form: dict[str, Any]) -> dict[Keyword, Any]:
             rest[:1] = map(str, rest[:1])
         return [f, *rest]
 
-    named = {name.removeprefix(":"): item for name, item in form.items()}
+    entries = {name.removeprefix(":"): item for name, item in form.items()}
     event = {name: word(item) if name in ("type", "f", "process") else item
-             for name, item in named.items()}  # fmt: skip
+             for name, item in entries.items()}  # fmt: skip
     f, value = str(event.get("f", ":txn")), event.get("value")
     if isinstance(value, list) and f in (":txn", ":send", ":poll"):
         event["value"] = [*map(micro_op, value)]
@@ -484,8 +485,8 @@ UNDATED = re.compile(r"^\s*[A-Z]+\s+jepsen\.util\s+-\s+\d+\s+:", re.MULTILINE)
 def _from_log(text: str) -> Iterator[Op]:
     """Yields the events in columns. Raises EDNError. The column behind the value is any text."""
     lines = text.split("\n")
-    found = ((number, LOG_LINE.match(line)) for number, line in enumerate(lines, 1))
-    events = ((number, match) for number, match in found if match)
+    matches = ((number, LOG_LINE.match(line)) for number, line in enumerate(lines, 1))
+    events = ((number, match) for number, match in matches if match)
     for index, (number, match) in enumerate(events):
         process, type, f, rest = match.groups()
         forms: list[Any] = []

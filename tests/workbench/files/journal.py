@@ -77,8 +77,8 @@ class Journal(dict[int, Sent]):
     Of more than MOST messages, it keeps the first and the last ones, half of them each.
     """
 
-    def __init__(self, sent: Iterable[Sent] = ()) -> None:
-        super().__init__((one.id, one) for one in sent)
+    def __init__(self, messages: Iterable[Sent] = ()) -> None:
+        super().__init__((message.id, message) for message in messages)
         self.count = len(self)  # of all messages that were sent
         self.traffic = Counter[tuple[str, str, str]]()  # of all events: by event, src and dest
         self._half, self._room = MOST // 2, WHOLE
@@ -101,27 +101,27 @@ class Journal(dict[int, Sent]):
             self.count = id + 1
             if id >= 2 * self._half:  # the oldest of the last ones makes room
                 self._room += len(self.pop(id - self._half).body)
-        elif (found := self.get(id)) and event == "recv":
-            found.received.append(time)
-        elif found:
-            found.lost = event
+        elif (entry := self.get(id)) and event == "recv":
+            entry.received.append(time)
+        elif entry:
+            entry.lost = event
             if event == "down":
-                found.received.pop()
+                entry.received.pop()
 
     def to_jsonl(self) -> Iterator[str]:
         """Yields the lines of messages.jsonl."""
         for message in self.values():
             head = json.dumps({name: getattr(message, name) for name in HEAD})
-            whole = message.is_whole and len(message.body) < LENGTH
+            fits = message.is_whole and len(message.body) < LENGTH
             # A whole body is JSON already. An excerpt becomes a JSON string.
-            body = message.body if whole else json.dumps(shorten(message.body, LENGTH))
+            body = message.body if fits else json.dumps(shorten(message.body, LENGTH))
             yield f'{head[:-1]}, "body": {body}}}\n'
 
 
 def read(folder: Path) -> Journal:
     """Reads the messages of a run. OSError if there is no journal, ValueError if it is faulty."""
 
-    def sent(line: str) -> Sent:
+    def parse(line: str) -> Sent:
         head, _, body = line.partition(', "body": ')  # to parse the head alone is faster
         body = body.rstrip()[:-1]
         is_whole = body.startswith("{")
@@ -129,4 +129,4 @@ def read(folder: Path) -> Journal:
         return Sent(**json.loads(f"{head}}}"), body=text, is_whole=is_whole)
 
     with (folder / NAME).open(encoding="utf-8") as lines:
-        return Journal(map(sent, lines))
+        return Journal(map(parse, lines))

@@ -24,11 +24,11 @@ DOWN, PAUSED, SILENT = "down", "paused", "silent"
 
 
 class State(NamedTuple):
-    """The state of a node, and what it said of it."""
+    """The state of a node, and the words in which the node reported it."""
 
     name: str  # a role, DOWN, PAUSED or SILENT
     term: int | None = None
-    said: str = ""  # the role and its reason
+    text: str = ""  # the role and its reason
 
 
 class Span(NamedTuple):
@@ -46,27 +46,27 @@ def leader(states: Mapping[str, State]) -> tuple[str, int] | None:
     Of several leaders it returns that of the latest term: an old leader that is cut off may not
     know its successor.
     """
-    terms = {node: last.term or 0 for node, last in states.items() if last.name == "leader"}
+    terms = {node: state.term or 0 for node, state in states.items() if state.name == "leader"}
     return max(terms.items(), key=lambda item: item[1], default=None)
 
 
 def told(node: str, text: str) -> State | None:
     """Parses a line; None if it does not have a regular form, or names another node."""
-    if plain := TUTORIAL.search(text):
-        return State(plain[1], int(plain[2]), plain[0])
-    found = FORM.fullmatch(text)
-    if not found or found[1] != node:
+    if match := TUTORIAL.search(text):
+        return State(match[1], int(match[2]), match[0])
+    match = FORM.fullmatch(text)
+    if not match or match[1] != node:
         return None
-    return State(found[4].removeprefix("pre-"), int(found[2]), found[3])
+    return State(match[4].removeprefix("pre-"), int(match[2]), match[3])
 
 
 def changes(events: Iterable[Op]) -> Iterator[tuple[int, str, str]]:
     """Yields (time, node, change) for each kill, start, pause and resume of the nemesis."""
     for op in events:
         if op.process == "nemesis" and isinstance(op.value, dict):
-            for node, what in op.value.items():
-                if isinstance(what, Keyword):  # of other faults it is a number
-                    yield op.time, node, what.name
+            for node, change in op.value.items():
+                if isinstance(change, Keyword):  # of other faults it is a number
+                    yield op.time, node, change.name
 
 
 def spans(log: Path, until: int) -> Iterator[Span]:
@@ -82,8 +82,8 @@ def spans(log: Path, until: int) -> Iterator[Span]:
             state = role
         elif mark == "killed" or mark.startswith("start "):
             state = role = State(DOWN if mark == "killed" else SILENT)
-        elif found := told(log.stem, text):
-            role = found
+        elif new_role := told(log.stem, text):
+            role = new_role
             state = state if state.name == PAUSED else role
         time = min(int(seconds * SECOND), until)
         if state != before and time > begin:

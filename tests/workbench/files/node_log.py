@@ -69,5 +69,5 @@ def read(log: Path) -> Iterator[tuple[float, str]]:
     """Yields the time, in seconds, and the text of each line. Lines without a time are skipped."""
     with log.open("rb") as lines:  # read line by line: a log may exceed the memory
         for line in lines:
-            if found := LINE.match(line.decode(errors="replace")):
-                yield float(found[1]), found[2].rstrip()
+            if match := LINE.match(line.decode(errors="replace")):
+                yield float(match[1]), match[2].rstrip()

@@ -55,31 +55,31 @@ def command(folder: Path) -> str:
 
     Returns "" if no command is found.
     """
-    first = _beginning(folder / "results.edn", 1)
-    if first.startswith(COMMAND):
-        return first.removeprefix(COMMAND).strip()
-    found = re.search(r"Command line:\s*(\S.*)", _beginning(folder / LOG, 50))
-    return found[1] if found else ""
+    line = _beginning(folder / "results.edn", 1)
+    if line.startswith(COMMAND):
+        return line.removeprefix(COMMAND).strip()
+    match = re.search(r"Command line:\s*(\S.*)", _beginning(folder / LOG, 50))
+    return match[1] if match else ""
 
 
-def workload(folder: Path, known: Container[str]) -> str:
+def workload(folder: Path, workloads: Container[str]) -> str:
     """Returns the workload of a run: from its command, or from the name of its parent folder.
 
-    Returns "" if the command names no workload, and the parent's name is not a known one.
+    Returns "" if the command names no workload, and the parent's name is not in `workloads`.
     """
     parent = folder.resolve().parent.name
-    return option(folder, "--workload", "-w") or (parent if parent in known else "")
+    return option(folder, "--workload", "-w") or (parent if parent in workloads else "")
 
 
 def option(folder: Path, *names: str) -> str:
     """Returns the value of an option in the command of a run; "" if the command lacks it."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
-    parser.add_argument(*names, dest="found", nargs="?")
+    parser.add_argument(*names, dest="value", nargs="?")
     try:
         words = shlex.split(command(folder))
     except ValueError:  # a quotation mark without its partner, in Jepsen's log
         return ""
-    return parser.parse_known_args(words)[0].found or ""
+    return parser.parse_known_args(words)[0].value or ""
 
 
 def began(name: str) -> str:
@@ -89,8 +89,8 @@ def began(name: str) -> str:
 
 def drawings(folder: Path) -> list[Path]:
     """Lists the checkers' drawings: keys that are not linearizable, and cycles of transactions."""
-    found = [*folder.glob("independent/*/linear.svg"), *folder.glob("elle/**/*.svg")]
-    return sorted(path.relative_to(folder) for path in found)
+    paths = [*folder.glob("independent/*/linear.svg"), *folder.glob("elle/**/*.svg")]
+    return sorted(path.relative_to(folder) for path in paths)
 
 
 def wants_report() -> bool:

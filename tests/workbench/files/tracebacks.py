@@ -73,8 +73,8 @@ def failures(lines: Iterable[str]) -> Iterator[Failure]:
 
 
 def _places(line: str) -> list[str]:
-    found = None if LIBRARY.search(line) else PLACE.search(line)
-    return [f"{found[1] or found[3]}:{found[2] or found[4]}"] if found else []
+    match = None if LIBRARY.search(line) else PLACE.search(line)
+    return [f"{match[1] or match[3]}:{match[2] or match[4]}"] if match else []
 
 
 def _failure(error: str, places: list[str]) -> Failure:
@@ -82,5 +82,5 @@ def _failure(error: str, places: list[str]) -> Failure:
 
     A copy of node.py, or a link to it, may lie beside the user's program.
     """
-    own = [place for place in places if "/node.py:" not in place] or places
-    return Failure(error.strip(), own[0] if own else "")
+    user_places = [place for place in places if "/node.py:" not in place] or places
+    return Failure(error.strip(), user_places[0] if user_places else "")

@@ -25,22 +25,22 @@ def compare(left: Any, right: Any) -> int:
         if len(left) != len(right):
             return len(left) - len(right)
         return next(filter(None, map(compare, left, right)), 0)
-    number = isinstance(left, int | float) and not isinstance(left, bool)
-    other = isinstance(right, int | float) and not isinstance(right, bool)
-    same = type(left) is type(right) and not isinstance(left, dict | set | frozenset)
-    if not same and not (number and other):
+    left_is_number = isinstance(left, int | float) and not isinstance(left, bool)
+    right_is_number = isinstance(right, int | float) and not isinstance(right, bool)
+    same_type = type(left) is type(right) and not isinstance(left, dict | set | frozenset)
+    if not same_type and not (left_is_number and right_is_number):
         raise TypeError(f"{edn.dumps(left)[:60]} and {edn.dumps(right)[:60]} have no order")
     return int(left > right) - int(left < right)
 
 
 def in_order(items: Iterable[T], key: Callable[[T], Any] = lambda item: item) -> list[T]:
     """Sorts items by a value as Clojure does. Items without an order stay as they are."""
-    found = list(items)
+    members = list(items)
     by_value = cmp_to_key(compare)
     try:
-        return sorted(found, key=lambda item: by_value(key(item)))
+        return sorted(members, key=lambda item: by_value(key(item)))
     except TypeError:
-        return found
+        return members
 
 
 # The order of hash maps. They are trees of 32-way nodes: five bits of the hash choose the slot at
@@ -74,9 +74,9 @@ def in_list_order(lists: Collection[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
 
 
 @lru_cache(maxsize=100_000)
-def _slots(found: int) -> tuple[int, ...]:
+def _slots(code: int) -> tuple[int, ...]:
     """Returns the slots of a hash, from the root on."""
-    return tuple(found >> shift & 31 for shift in range(0, 32, 5))
+    return tuple(code >> shift & 31 for shift in range(0, 32, 5))
 
 
 def _list_hash(value: tuple[Any, ...]) -> int:
@@ -84,14 +84,14 @@ def _list_hash(value: tuple[Any, ...]) -> int:
 
     Elements that are no integers count as 0.
     """
-    found = 1
+    code = 1
     for element in value:
         number = element if isinstance(element, int) else 0
-        found = (31 * found + (number ^ number >> 32)) & WORD
-    if found >> 31:  # folding a negative number's 64 bits to 32 inverts them
-        found ^= WORD
-    found ^= found >> 20 ^ found >> 12
-    return found ^ found >> 7 ^ found >> 4
+        code = (31 * code + (number ^ number >> 32)) & WORD
+    if code >> 31:  # folding a negative number's 64 bits to 32 inverts them
+        code ^= WORD
+    code ^= code >> 20 ^ code >> 12
+    return code ^ code >> 7 ^ code >> 4
 
 
 @lru_cache(maxsize=100_000)
@@ -99,14 +99,14 @@ def _hash(number: int) -> int:
     """Returns Clojure's hash of an integer: MurmurHash3 of its 64 bits (A. Appleby, 2008)."""
     if not number:
         return 0
-    found = 0
+    code = 0
     for word in (number & WORD, number >> 32 & WORD):
         word = _rotate(word * 0xCC9E2D51 & WORD, 15) * 0x1B873593 & WORD
-        found = (_rotate(found ^ word, 13) * 5 + 0xE6546B64) & WORD
-    found ^= 8  # number of hashed bytes
-    found = (found ^ found >> 16) * 0x85EBCA6B & WORD
-    found = (found ^ found >> 13) * 0xC2B2AE35 & WORD
-    return found ^ found >> 16
+        code = (_rotate(code ^ word, 13) * 5 + 0xE6546B64) & WORD
+    code ^= 8  # number of hashed bytes
+    code = (code ^ code >> 16) * 0x85EBCA6B & WORD
+    code = (code ^ code >> 13) * 0xC2B2AE35 & WORD
+    return code ^ code >> 16
 
 
 def _rotate(word: int, bits: int) -> int:

@@ -76,9 +76,9 @@ WEAKER: dict[str, frozenset[str]] = {}  # each model with all weaker models, dir
 FORBIDDEN: dict[str, frozenset[str]] = {}  # each model with the anomalies that it forbids
 CANONICAL: dict[str, str] = {}  # Adya's names of models, where they differ; both are accepted
 for _row in _ROWS.strip().split("\n"):
-    (_name, *_adya), _below, _own = map(str.split, _row.split("|"))
+    (_name, *_adya), _below, _anomalies = map(str.split, _row.split("|"))
     WEAKER[_name] = frozenset(_below).union(*(WEAKER[model] for model in _below))
-    FORBIDDEN[_name] = frozenset(_own).union(*(FORBIDDEN[model] for model in _below))
+    FORBIDDEN[_name] = frozenset(_anomalies).union(*(FORBIDDEN[model] for model in _below))
     if _adya:
         CANONICAL[_name] = _adya[0].strip("()")
 
@@ -92,11 +92,11 @@ ALIASES = {
 
 def model_name(name: str) -> str:
     """Returns the name in `_ROWS` of a model with any name. Raises HistoryError for others."""
-    found = ALIASES.get(name, name)
-    if found not in WEAKER:
-        known = ", ".join(sorted({*WEAKER, *ALIASES}))
-        raise HistoryError(f"there is no consistency model {name[:80]}; there are: {known}")
-    return found
+    model = ALIASES.get(name, name)
+    if model not in WEAKER:
+        names = ", ".join(sorted({*WEAKER, *ALIASES}))
+        raise HistoryError(f"there is no consistency model {name[:80]}; there are: {names}")
+    return model
 
 
 def forbidden(models: Iterable[str]) -> frozenset[str]:
@@ -111,8 +111,8 @@ def weaker_than(models: Iterable[str]) -> frozenset[str]:
 
 def impossible(anomalies: Iterable[str]) -> set[str]:
     """Returns the models that forbid at least one of the anomalies."""
-    found = set(anomalies)
-    return {model for model, forbids in FORBIDDEN.items() if found & forbids}
+    types = set(anomalies)
+    return {model for model, forbids in FORBIDDEN.items() if types & forbids}
 
 
 def ruled_out(anomalies: Iterable[str]) -> tuple[list[str], list[str]]:

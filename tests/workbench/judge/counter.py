@@ -28,14 +28,14 @@ def check(ops: Sequence[Op]) -> Verdict:
     definite = sum(_delta(op) for op in ops if (op.f, op.type) == ("add", "ok"))
     possible = [_delta(op) for op in ops if (op.f, op.type) == ("add", "info")]
     reads = [op for op in ops if op.extra("final?") and op.type == "ok"]
-    found = [op.value for op in reads]
+    values = [op.value for op in reads]
     acceptable = _acceptable(definite, possible)
     if acceptable is None:
         text = (
             f"The {len(possible)} adds with an unknown outcome allow more than {MAX_RANGES:,} "
             "separate values, too many to list."
         )
-        entries = {"errors": None, "final-reads": found, "acceptable": None}
+        entries = {"errors": None, "final-reads": values, "acceptable": None}
         return Verdict.of(None, entries, [reason(text)])
     errors = [
         op for op in reads
@@ -43,8 +43,8 @@ def check(ops: Sequence[Op]) -> Verdict:
     ]  # fmt: skip
     entries = {
         "errors": [to_map(op) for op in errors] or None,
-        "final-reads": found,
-        "acceptable": [list(one) for one in acceptable],
+        "final-reads": values,
+        "acceptable": [list(bounds) for bounds in acceptable],
     }
     sums = f"The acknowledged adds sum to {definite}"
     if possible:
@@ -65,7 +65,7 @@ def check(ops: Sequence[Op]) -> Verdict:
 def _impossible(ops: Sequence[Op]) -> Iterator[tuple[str, Op]]:
     """Yields a sentence for each read that no subset of the adds begun before its end explains."""
     events = clients(ops)
-    failed = {begun.index for op, begun in paired(events) if op.type == "fail"}
+    failed = {invocation.index for op, invocation in paired(events) if op.type == "fail"}
     least = most = 0
     for op in events:
         if op.f == "add" and op.type == "invoke" and op.index not in failed:

@@ -137,11 +137,11 @@ def allows_rw(model: str) -> bool:
 
 def cyclic_models(out: Out) -> Iterator[tuple[str, list[int]]]:
     """Yields each weakest model whose edges have a cycle, with a short cycle."""
-    found: set[str] = set()
+    models: set[str] = set()
     for model in EXISTENCE:
-        if not found & WEAKER[model] and (cycle := _cycle(out, model)):
+        if not models & WEAKER[model] and (cycle := _cycle(out, model)):
             yield model, cycle
-            found.add(model)
+            models.add(model)
 
 
 def _cycle(out: Out, model: str) -> list[int]:
@@ -156,8 +156,8 @@ def _cycle(out: Out, model: str) -> list[int]:
             if position[1] and reasons & RW:
                 yield after, False
 
-    found = components([(vertex, False) for vertex in out], successors)
-    cyclic = (one for one in found if len(one) > 1 or one[0] in successors(one[0]))
+    candidates = components([(vertex, False) for vertex in out], successors)
+    cyclic = (group for group in candidates if len(group) > 1 or group[0] in successors(group[0]))
     if not (component := min(cyclic, key=len, default=None)):
         return []
     start = min(component)

@@ -87,9 +87,9 @@ class Drawing:
         self.width, self.height = max(self.width, x + MARGIN), max(self.height, y + MARGIN)
 
     def __str__(self) -> str:
-        drawn = "\n".join([tag("style", STYLE), ARROWHEAD, *self.parts])
+        content = "\n".join([tag("style", STYLE), ARROWHEAD, *self.parts])
         size = {"width": round(self.width), "height": round(self.height)}
-        return tag("svg", drawn, xmlns="http://www.w3.org/2000/svg", **size) + "\n"
+        return tag("svg", content, xmlns="http://www.w3.org/2000/svg", **size) + "\n"
 
 
 # A cycle of transactions
@@ -137,19 +137,19 @@ def orders(name: str, operations: Sequence[Operation], analysis: Analysis) -> st
     Each line is an order that the checker tried. It ends, in red, at the impossible operation.
     """
     failed = analysis.named[0]
-    shown = _that_matter(operations, analysis)
-    spans = _spans(shown)
+    selection = _relevant_operations(operations, analysis)
+    spans = _spans(selection)
     drawing = Drawing()
     y = drawing.text(MARGIN, MARGIN, f"{name[0].upper()}{name[1:]} is not linearizable")
     y = drawing.text(MARGIN, y, analysis.why, "bad") + LINE
     tops = {}
     right = max(end for _, end in spans.values())
-    for process in sorted({op.process for op in shown}, key=int):
+    for process in sorted({op.process for op in selection}, key=int):
         tops[process] = y
         drawing.text(MARGIN, y + 7, f"process {process}")
         drawing.arrow([(START, y + BOX / 2), (right, y + BOX / 2)], "track")
         y += TRACK
-    for op in shown:
+    for op in selection:
         left, end = spans[op.start_index]
         kind = f"{op.type} bad" if op == failed else op.type
         drawing.box(left, tops[op.process], end - left, kind, _details(op))
@@ -168,7 +168,7 @@ def orders(name: str, operations: Sequence[Operation], analysis: Analysis) -> st
         steps = ", ".join(_label(step.operation) for step in path[:-1]) or "no operation"
         words = f"{number}. At first it was {path[0].before}. After {steps}: {path[-1].problem}."
         y = drawing.text(MARGIN, y, words)
-    for op in shown:  # last, so that no arrow covers a text
+    for op in selection:  # last, so that no arrow covers a text
         drawing.text(spans[op.start_index][0] + 8, tops[op.process], _label(op))
     return str(drawing)
 
@@ -183,7 +183,7 @@ def _details(op: Operation) -> str:
     return f"{shorten(str(op), DETAILS)}: {op.type}{error}, from event {op.start_index} to {end}"
 
 
-def _that_matter(operations: Sequence[Operation], analysis: Analysis) -> list[Operation]:
+def _relevant_operations(operations: Sequence[Operation], analysis: Analysis) -> list[Operation]:
     """Selects the operations of the orders, and the ok ones concurrent with the impossible one."""
     placed = {step.operation.start_index for path in analysis.final_paths for step in path}
     begin, end = analysis.named[0].start_index, analysis.named[0].end_index or 0
@@ -194,10 +194,10 @@ def _that_matter(operations: Sequence[Operation], analysis: Analysis) -> list[Op
     ]  # fmt: skip
 
 
-def _spans(shown: Sequence[Operation]) -> dict[int, Point]:
+def _spans(operations: Sequence[Operation]) -> dict[int, Point]:
     """Places the start and the end of each operation, by its index, with room for its text."""
-    events = {op.start_index: op for op in shown}
-    events |= {op.end_index: op for op in shown if op.end_index is not None}
+    events = {op.start_index: op for op in operations}
+    events |= {op.end_index: op for op in operations if op.end_index is not None}
     spans: dict[int, Point] = {}
     x = float(START)
     for index, op in sorted(events.items()):
@@ -207,7 +207,7 @@ def _spans(shown: Sequence[Operation]) -> dict[int, Point]:
             x = end = max(x, end)
         spans[op.start_index] = start, end
     edge = max(end for _, end in spans.values()) + GAP
-    for op in shown:
+    for op in operations:
         if op.end_index is None:
             spans[op.start_index] = spans[op.start_index][0], edge
     return spans

@@ -63,7 +63,7 @@ Version = Any
 
 
 class Anomaly(NamedTuple):
-    """An anomaly, which its events show: the transactions T1, T2, ..."""
+    """An anomaly, and the events that show it: the transactions T1, T2, ..."""
 
     type: str
     words: str
@@ -74,8 +74,8 @@ class Anomaly(NamedTuple):
 
 def anomaly(type: str, words: str, *txns: Txn) -> Anomaly:
     """Makes an anomaly whose words name transactions as T1, T2, ..."""
-    named = [f"  T{number} is {describe(txn.op)}" for number, txn in enumerate(txns, 1)]
-    return Anomaly(type, "\n".join([f"{type}: {words}", *named]), [txn.op for txn in txns])
+    legend = [f"  T{number} is {describe(txn.op)}" for number, txn in enumerate(txns, 1)]
+    return Anomaly(type, "\n".join([f"{type}: {words}", *legend]), [txn.op for txn in txns])
 
 
 class Versions:
@@ -131,7 +131,7 @@ def link_realtime(graph: Graph, ops: Iterable[Op]) -> None:
     one that began after it ends too. Failed and open transactions may have no vertex. An edge to
     one cannot be part of a cycle, but makes the graph not empty.
     """
-    vertex_of = {begun.index: vertex for vertex, (_, begun) in graph.pairs.items()}
+    vertex_of = {invocation.index: vertex for vertex, (_, invocation) in graph.pairs.items()}
     ended: dict[int, None] = {}  # a set in order of insertion
     before: dict[int, list[int]] = {}
     for op in ops:
@@ -152,17 +152,17 @@ def link_realtime(graph: Graph, ops: Iterable[Op]) -> None:
 # Anomalies without a cycle
 
 
-def without_cycle(found: Transactions, write: str) -> Iterator[Anomaly]:
+def without_cycle(history: Transactions, write: str) -> Iterator[Anomaly]:
     """Yields the anomalies that lists and registers share. `write` is the f of a write."""
-    yield from _aborted_reads(found, write)
-    yield from _intermediate_reads(found, write)
-    yield from _lost_updates(found, write)
+    yield from _aborted_reads(history, write)
+    yield from _intermediate_reads(history, write)
+    yield from _lost_updates(history, write)
 
 
-def _aborted_reads(found: Transactions, write: str) -> Iterator[Anomaly]:
+def _aborted_reads(history: Transactions, write: str) -> Iterator[Anomaly]:
     """Yields G1a."""
-    failed = found.writers(found.failed, write)
-    for txn, mop in found.reads if failed else ():
+    failed = history.writers(history.failed, write)
+    for txn, mop in history.reads if failed else ():
         for value in mop.shown:
             if writer := failed.get((mop.key, value)):
                 words = (
@@ -172,19 +172,19 @@ def _aborted_reads(found: Transactions, write: str) -> Iterator[Anomaly]:
                 yield anomaly("G1a", words, txn, writer)
 
 
-def _intermediate_reads(found: Transactions, write: str) -> Iterator[Anomaly]:
+def _intermediate_reads(history: Transactions, write: str) -> Iterator[Anomaly]:
     """Yields G1b."""
-    between: dict[tuple[Key, Any], Txn] = {}  # writes that another one followed
-    for txn in found.events:
+    overwritten: dict[tuple[Key, Any], Txn] = {}  # writes that another one followed
+    for txn in history.events:
         last: dict[Key, Any] = {}
         for mop in txn.mops:
             if mop.f == write:
                 if mop.key in last:
-                    between[mop.key, last[mop.key]] = txn
+                    overwritten[mop.key, last[mop.key]] = txn
                 last[mop.key] = mop.value
-    for txn, mop in found.reads if between else ():
+    for txn, mop in history.reads if overwritten else ():
         value = mop.shown[-1] if mop.shown else None
-        writer = between.get((mop.key, value)) if value is not None else None
+        writer = overwritten.get((mop.key, value)) if value is not None else None
         if writer and writer.op.index != txn.op.index:
             words = (
                 f"T1 read {show(value)} in key {show(mop.key)}, which T2 wrote; but T2 then wrote "
@@ -193,10 +193,10 @@ def _intermediate_reads(found: Transactions, write: str) -> Iterator[Anomaly]:
             yield anomaly("G1b", words, txn, writer)
 
 
-def _lost_updates(found: Transactions, write: str) -> Iterator[Anomaly]:
+def _lost_updates(history: Transactions, write: str) -> Iterator[Anomaly]:
     """Yields the sets of transactions that read the same version of a key, and then wrote it."""
     updates: dict[tuple[Key, Any], list[Txn]] = defaultdict(list)
-    for txn in found.oks:
+    for txn in history.oks:
         read: dict[Key, Any] = {}
         written: set[Key] = set()
         for mop in txn.mops:
@@ -227,7 +227,7 @@ class Evidence:
     warnings: Sequence[Finding] = ()  # faults that Elle overlooks
     # The reads of values that nobody wrote: a warning, which is a reason if there are anomalies.
     unwritten: Sequence[Finding] = ()
-    old: Sequence[Finding] = ()  # such faults that only count if transactions follow real time
+    old: Sequence[Finding] = ()  # stale reads; they only count in models with real time
 
 
 def decide(
@@ -239,7 +239,7 @@ def decide(
     For registers, Maelstrom replaces Elle's verdict (maelstrom.workload.txn-rw-register/checker): a
     history without any edge is invalid, and a search that ended early does not make it unknown.
     """
-    warnings = [*_changed(ops)]
+    warnings = [*_changed_replies(ops)]
     try:
         bad = consistency.forbidden(models)
         analysis = analyse(ops)
@@ -252,33 +252,36 @@ def decide(
         warnings.append(warning(f"{text}is valid. Try strict-serializable or serializable."))
     if "G-single-item-realtime" in bad:
         warnings += analysis.old
-    found = _findings(analysis, ops, bad)
-    if "internal" in found and "internal" not in bad:
-        allowed = f"{found['internal'][0].words}\n  {' and '.join(models)} allows that."
-        warnings.append(warning(allowed, *found["internal"][0].events))
-    reported = _without_redundant({*found} & {*bad, EMPTY})
+    by_type = _anomalies_by_type(analysis, ops, bad)
+    if "internal" in by_type and "internal" not in bad:
+        allowed = f"{by_type['internal'][0].words}\n  {' and '.join(models)} allows that."
+        warnings.append(warning(allowed, *by_type["internal"][0].events))
+    reported = _without_redundant({*by_type} & {*bad, EMPTY})
     if registers:
         bad |= {EMPTY}
     forbidden = [type for type in reported if type in bad]
     entries: dict[str, Any] = {}
     if reported:
-        told = {type: [one.words for one in found[type][:EXPLAINED]] for type in reported}
-        weakest, stronger = consistency.ruled_out(found)
+        explanations = {
+            type: [case.words for case in by_type[type][:EXPLAINED]] for type in reported
+        }
+        weakest, stronger = consistency.ruled_out(by_type)
         entries = {
             "anomaly-types": [*map(Keyword, reported)],
-            "anomalies": keyed(told),
+            "anomalies": keyed(explanations),
             "not": frozenset(map(Keyword, weakest)),
             "also-not": frozenset(map(Keyword, stronger)),
         }
-    why = sorted((_example(found[type]) for type in reported), key=lambda one: len(one.text))
-    files = _files(found[type] for type in reported if type != EMPTY)
+    why = [_example(by_type[type]) for type in reported]
+    why.sort(key=lambda finding: len(finding.text))
+    files = _files(by_type[type] for type in reported if type != EMPTY)
     if forbidden:
         if forbidden == [EMPTY]:
             why.append(reason("The real Maelstrom calls such a run invalid."))
         else:
             verdict = f"The history is not {' and '.join(models)}: it has {', '.join(forbidden)}."
-            why.insert(0, reason(f"{verdict} {_strongest(found, models)}"))
-        causes = [replace(one, severity="reason") for one in analysis.unwritten]
+            why.insert(0, reason(f"{verdict} {_strongest(by_type, models)}"))
+        causes = [replace(finding, severity="reason") for finding in analysis.unwritten]
         return Verdict.of(False, entries, [*causes, *why, *warnings], files)
     if registers or not reported:
         return Verdict.of(True, entries, [*analysis.unwritten, *warnings])
@@ -288,8 +291,8 @@ def decide(
 def _strongest(anomalies: Iterable[str], models: Iterable[str]) -> str:
     """Names the strongest models that hold, of those weaker than the judged ones.
 
-    Only models that cycles define count: Elle has no complete test for the others. For a model that
-    needs edges of real time, the graph has no edges of processes (see `_findings`).
+    Only models defined by cycles count: Elle has no complete test for the others. For a model that
+    needs edges of real time, the graph has no edges of processes (see `_anomalies_by_type`).
     """
     below = consistency.weaker_than(map(consistency.model_name, models))
     in_time = any(type.endswith("-realtime") for type in consistency.forbidden(models))
@@ -307,7 +310,7 @@ def _strongest(anomalies: Iterable[str], models: Iterable[str]) -> str:
 MANY = 50  # transactions of which some should depend on others
 
 
-def _findings(
+def _anomalies_by_type(
     analysis: Evidence, ops: Sequence[Op], bad: frozenset[str]
 ) -> dict[str, list[Anomaly]]:
     """Adds the edges of time that matter, and returns all anomalies by type."""
@@ -316,55 +319,55 @@ def _findings(
         link_realtime(graph, clients(ops))
     elif any(type.endswith("-process") for type in bad):
         link_processes(graph)
-    found: dict[str, list[Anomaly]] = {}
-    for one in [*analysis.anomalies, *cyclic(graph)]:
-        found.setdefault(one.type, []).append(one)
+    by_type: dict[str, list[Anomaly]] = {}
+    for case in [*analysis.anomalies, *cyclic(graph)]:
+        by_type.setdefault(case.type, []).append(case)
     if graph.empty:
         count = sum(op.type == "ok" for op in clients(ops))
         words = "No transaction depends on another one, so there is nothing to judge. " + (
             "Run the test longer, or at a higher rate." if count < MANY else
             f"Of {count:,} transactions, none read what another one wrote: do reads find writes?"
         )  # fmt: skip
-        found[EMPTY] = [Anomaly(EMPTY, words)]
-    return found
+        by_type[EMPTY] = [Anomaly(EMPTY, words)]
+    return by_type
 
 
-def _example(found: Sequence[Anomaly]) -> Finding:
+def _example(anomalies: Sequence[Anomaly]) -> Finding:
     """Returns the first explanation of a type, and the number of the others."""
-    first, more = found[0], len(found) - 1
+    first, more = anomalies[0], len(anomalies) - 1
     others = f"\n  And {more:,} more of the type {first.type}." if more else ""
     return reason(first.words + others, *first.events)
 
 
-def _files(explained: Iterable[Sequence[Anomaly]]) -> dict[str, str]:
+def _files(groups: Iterable[Sequence[Anomaly]]) -> dict[str, str]:
     """Returns Elle's files: each type in words, and a drawing of each cycle."""
     files = {}
-    for found in explained:
-        type = found[0].type
-        texts = list(dict.fromkeys(one.words for one in found))[:EXPLAINED]
+    for anomalies in groups:
+        type = anomalies[0].type
+        texts = list(dict.fromkeys(case.words for case in anomalies))[:EXPLAINED]
         numbered = (f"{type} #{number}\n\n{words}" for number, words in enumerate(texts))
         files[f"elle/{type}.txt"] = "\n\n\n".join(numbered) + "\n"
-        for number, one in enumerate(found[:EXPLAINED]):
-            if one.steps:
-                heading = one.words.split("\n")[0]
-                files[f"elle/{type}/{number}.svg"] = drawing.cycle(heading, one.events, one.steps)
+        for number, case in enumerate(anomalies[:EXPLAINED]):
+            if case.steps:
+                heading = case.words.split("\n")[0]
+                files[f"elle/{type}/{number}.svg"] = drawing.cycle(heading, case.events, case.steps)
     return files
 
 
 def _without_redundant(types: set[str]) -> list[str]:
     """Sorts types. Drops the mere existence of a cycle if another anomaly rules out its model."""
-    shown = {type for type in types if not type.endswith("-cycle-exists")}
-    models = consistency.impossible(shown)
-    return sorted(types - {_existing(model) for model in EXISTENCE if model in models})
+    specific_types = {type for type in types if not type.endswith("-cycle-exists")}
+    models = consistency.impossible(specific_types)
+    return sorted(types - {_existence_type(model) for model in EXISTENCE if model in models})
 
 
-def _existing(model: str) -> str:
+def _existence_type(model: str) -> str:
     return f"{consistency.CANONICAL.get(model, model)}-cycle-exists"
 
 
-def _changed(ops: Sequence[Op]) -> Iterator[Finding]:
+def _changed_replies(ops: Sequence[Op]) -> Iterator[Finding]:
     """Warns of the first reply with a transaction other than that of its request."""
-    replies = [(op, begun) for op, begun in paired(clients(ops)) if op.type == "ok"]
+    replies = [(op, request) for op, request in paired(clients(ops)) if op.type == "ok"]
     changed = [pair for pair in replies if _without_results(pair[0]) != _without_results(pair[1])]
     if changed:
         reply, request = changed[0]
@@ -392,10 +395,11 @@ def _without_results(op: Op) -> Any:
 def cyclic(graph: Graph) -> Iterator[Anomaly]:
     """Yields the weakest models that each component rules out, and cycles that prove it."""
     for part in cycles.parts(graph.out):
-        found = dict(cycles.cyclic_models(part))
-        for model, cycle in found.items():
+        by_model = dict(cycles.cyclic_models(part))
+        for model, cycle in by_model.items():
             yield _existence(model, sorted(cycle))
-        proofs = {frozenset(one): one for one in (*found.values(), cycles.with_one_rw(part)) if one}
+        candidates = [*by_model.values(), cycles.with_one_rw(part)]
+        proofs = {frozenset(cycle): cycle for cycle in candidates if cycle}
         yield from (_explain(graph, cycle) for cycle in proofs.values())
 
 
@@ -403,8 +407,8 @@ def _explain(graph: Graph, cycle: Sequence[int]) -> Anomaly:
     """Explains a cycle with a numbered list of its steps, and a drawing."""
     labels = graph.reasons(cycle)
     type, count = cycles.type_of(labels), len(cycle)
-    done = [graph.pairs[vertex][0] for vertex in cycle]
-    who = f"these {count} transactions have" if count > 1 else "this transaction has"
+    txns = [graph.pairs[vertex][0] for vertex in cycle]
+    subject = f"these {count} transactions have" if count > 1 else "this transaction has"
     steps: list[tuple[str, str]] = []
     for number, label in enumerate(labels):
         after = (number + 1) % count
@@ -412,21 +416,21 @@ def _explain(graph: Graph, cycle: Sequence[int]) -> Anomaly:
         words = f"T{number + 1} comes before T{after + 1}, since {words}."
         steps.append((NAMES[label], words))
     lines = [
-        f"{type}: {who} no possible order.",
-        *_without_middle([f"  T{number} is {describe(op)}" for number, op in enumerate(done, 1)]),
+        f"{type}: {subject} no possible order.",
+        *_without_middle([f"  T{number} is {describe(op)}" for number, op in enumerate(txns, 1)]),
         *_without_middle([f"  {number}. {words}" for number, (_, words) in enumerate(steps, 1)]),
         "  So T1 would come before itself, which is impossible.",
     ]
-    return Anomaly(type, "\n".join(lines), done, steps)
+    return Anomaly(type, "\n".join(lines), txns, steps)
 
 
 def _step(graph: Graph, vertex: int, other: int, label: int, number: int, after: int) -> str:
     """Explains an edge, from transaction `number` of a cycle to `after`."""
-    (a, _), (b, begun) = graph.pairs[vertex], graph.pairs[other]
+    (a, _), (b, invocation) = graph.pairs[vertex], graph.pairs[other]
     if label == PROCESS:
         return f"process {a.process} ran T{number} before T{after}"
     if label == REALTIME:
-        return f"T{number} ended (event {a.index}) before T{after} began (event {begun.index})"
+        return f"T{number} ended (event {a.index}) before T{after} began (event {invocation.index})"
     key, version, written, unread = graph.why[vertex, other, label]
     name, value = show(key), show(version)
     if label == WR and a is b:
@@ -452,7 +456,7 @@ def _without_middle(lines: list[str]) -> list[str]:
 
 
 def _existence(model: str, vertices: list[int]) -> Anomaly:
-    type = _existing(model)
+    type = _existence_type(model)
     kinds = [name for reason, name in NAMES.items() if EXISTENCE[model] & reason]
     after = ", each of which an rw edge may follow," if cycles.allows_rw(model) else ""
     words = (

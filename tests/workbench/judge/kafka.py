@@ -73,19 +73,19 @@ def check(ops: Sequence[Op]) -> Verdict:
     bad = [type for type in types if type not in allowed]
     # A message at several offsets has no place in the order, so other errors may only follow.
     causes = [type for type in bad if "duplicate" not in errors or type in OF_OFFSETS]
-    told = [errors[type] for type in causes if not type.endswith("-cycle-exists")]
-    first = [found[0] for found in told]  # one error of each type, then the others
-    others = [one for found in told for one in found[1:]]
-    why = [(missing if one.type in LACKS else reason)(one.words, *one.events)
-           for one in [*first, *others]]  # fmt: skip
+    groups = [errors[type] for type in causes if not type.endswith("-cycle-exists")]
+    first = [group[0] for group in groups]  # one error of each type, then the others
+    others = [case for group in groups for case in group[1:]]
+    why = [(missing if case.type in LACKS else reason)(case.words, *case.events)
+           for case in [*first, *others]]  # fmt: skip
     valid: bool | None = not bad
     if not history.ops:
         valid, why = None, [reason("There are no operations, so there is nothing to judge.")]
     entries: dict[str, Any] = {
         "bad-error-types": [Keyword(type) for type in bad],
         "error-types": [Keyword(type) for type in types],
-        **{type: keyed({"count": len(found), "errs": [one.words for one in found[:KEPT]]})
-           for type, found in errors.items()},
+        **{type: keyed({"count": len(group), "errs": [case.words for case in group[:KEPT]]})
+           for type, group in errors.items()},
     }  # fmt: skip
     return Verdict.of(valid, entries, why)
 
@@ -94,13 +94,13 @@ class Search(History):
     """Searches a history for errors. Each search is a method that yields its errors."""
 
     def errors(self) -> dict[str, list[Anomaly]]:
-        found: dict[str, list[Anomaly]] = defaultdict(list)
-        for one in chain(
+        by_type: dict[str, list[Anomaly]] = defaultdict(list)
+        for anomaly in chain(
             self._offsets(), self._aborted_reads(), self._precommitted_reads(),
             self._lost_writes(), self._unseen(), self._order(), self._cycles(),
         ):  # fmt: skip
-            found[one.type].append(one)
-        return dict(found)
+            by_type[anomaly.type].append(anomaly)
+        return dict(by_type)
 
     def _offsets(self) -> Iterator[Anomaly]:
         """Finds offsets with several messages, and messages at several offsets."""
@@ -111,9 +111,9 @@ class Search(History):
                 for message in messages:
                     places[message].append(offset)
                 if len(messages) > 1:
-                    (one, event), (other, later) = [*messages.items()][:2]
-                    words = f"offset {offset} of key {show(key)} has message {show(one)} in "
-                    words += f"{event}, but message {show(other)} in {later}."
+                    (message, event), (rival, later) = [*messages.items()][:2]
+                    words = f"offset {offset} of key {show(key)} has message {show(message)} in "
+                    words += f"{event}, but message {show(rival)} in {later}."
                     yield error("inconsistent-offsets", words, event, later)
             for message, offsets in places.items():
                 if len(offsets) > 1:
@@ -124,8 +124,9 @@ class Search(History):
                     yield error("duplicate", words, event, later)
 
     def _aborted_reads(self) -> Iterator[Anomaly]:
-        failed = {name for event in self.done if event.op.type == "fail" for name in event.sends()}
-        for event in self.done:
+        failures = [event for event in self.completions if event.op.type == "fail"]
+        failed = {name for event in failures for name in event.sends()}
+        for event in self.completions:
             for key, message in event.polls() if event.op.type == "ok" else ():
                 if (key, message) in failed:
                     writer = self.sender[key, message]
@@ -137,9 +138,9 @@ class Search(History):
 
     def _precommitted_reads(self) -> Iterator[Anomaly]:
         for event in self.events:
-            own = set(event.polls()).intersection(event.sends())
-            if own:
-                message = next(name[1] for name in event.sends() if name in own)
+            precommitted = set(event.polls()).intersection(event.sends())
+            if precommitted:
+                message = next(name[1] for name in event.sends() if name in precommitted)
                 words = f"{event} polls its own message {show(message)}, not yet committed."
                 yield error("precommitted-read", words, event)
 
@@ -169,15 +170,16 @@ class Search(History):
         Jepsen makes a slip that is repeated here, so that the verdicts agree: if the last ok
         operation is the first one with a key, and only polls it, its messages count as unseen.
         """
-        acknowledged = [event for event in self.done if event.op.type == "ok"]
+        acknowledged = [event for event in self.completions if event.op.type == "ok"]
         unseen: dict[Key, set[Message]] = defaultdict(set)
         for event in acknowledged:
             for key, message in event.sends():
                 if message not in self.seen.get(key, ()):
                     unseen[key].add(message)
-        known = {key for event in acknowledged[:-1] for key in (*event.sent, *event.polled)}
+        earlier_keys = {key for event in acknowledged[:-1] for key in (*event.sent, *event.polled)}
         for event in acknowledged[-1:]:
-            unseen |= {key: self.seen[key] for key in event.polled.keys() - event.sent - known}
+            new_keys = event.polled.keys() - event.sent - earlier_keys
+            unseen |= {key: self.seen[key] for key in new_keys}
         keys = sorted((key for key, messages in unseen.items() if messages), key=show)
         messages = {key: in_order(unseen[key]) for key in keys}
         for key in keys:
@@ -217,14 +219,14 @@ class Search(History):
         With them come their operation, or their two operations, and "poll" or "send".
         """
         for f in ("poll", "send"):
-            for event in self.done:
+            for event in self.completions:
                 for key, pairs in event.of_kind(f).items():
                     for (_, before), (_, after) in pairwise(pairs):
                         yield [event], f, key, before, after
             for last, event, key in self._successions(f):
-                ended, begins = last.of_kind(f)[key], event.of_kind(f)[key]
-                if ended and begins:
-                    yield [last, event], f, key, ended[-1][1], begins[0][1]
+                earlier_pairs, later_pairs = last.of_kind(f)[key], event.of_kind(f)[key]
+                if earlier_pairs and later_pairs:
+                    yield [last, event], f, key, earlier_pairs[-1][1], later_pairs[0][1]
 
     def _successions(self, f: str) -> Iterator[tuple[Event, Event, Key]]:
         """Yields a process's two events that poll a key one after the other, or send to it.
@@ -248,7 +250,7 @@ class Search(History):
 
     def _cycles(self) -> Iterator[Anomaly]:
         """Finds cycles of two relations: a poll shows a send; one ended before another began."""
-        graph = Graph(((event.op, event.begun) for event in self.done), [WR])
+        graph = Graph(((event.op, event.begun) for event in self.completions), [WR])
         for (key, message), events in self.pollers.items():
             if writer := self.sender.get((key, message)):
                 for event in events:
@@ -261,15 +263,15 @@ class Search(History):
 
     def foreign(self) -> Finding | None:
         """Tells of the polled messages that nobody sent."""
-        found = [name for name in self.pollers if name not in self.invoked]
-        if not found:
+        unsent = [name for name in self.pollers if name not in self.invoked]
+        if not unsent:
             return None
-        key, message = found[0]
+        key, message = unsent[0]
         event = self.pollers[key, message][0]
         return reason(
             f"{event} shows message {show(message)} of key {show(key)}, "
             f"but nobody sent it{mistyped(message, self.invoked, key)} (such messages: "
-            f"{len(found):,} of {len(self.pollers):,}).",
+            f"{len(unsent):,} of {len(self.pollers):,}).",
             event.op,
         )
 

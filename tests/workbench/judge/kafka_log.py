@@ -84,19 +84,19 @@ class History:
 
     def __init__(self, ops: list[Op]) -> None:
         self.ops = ops
-        begun = {op.index: start for op, start in paired(ops)}
-        # Those of sends, polls and transactions, and the completions among them.
+        invocations = {op.index: start for op, start in paired(ops)}
+        # The events of sends, polls and transactions, and the completions among them.
         self.events = [
-            Event(op, begun.get(op.index, op), *_micro_ops(op)) for op in ops if op.f in FS
+            Event(op, invocations.get(op.index, op), *_micro_ops(op)) for op in ops if op.f in FS
         ]
-        self.done = [event for event in self.events if event.op.type != "invoke"]
-        self.by_index = {event.op.index: event for event in self.done}
+        self.completions = [event for event in self.events if event.op.type != "invoke"]
+        self.by_index = {event.op.index: event for event in self.completions}
         # For each key and message: the completion of its send, and those of the polls that show it.
-        self.sender = {message: event for event in self.done for message in event.sends()}
+        self.sender = {message: event for event in self.completions for message in event.sends()}
         self.invoked = {message for event in self.events for message in event.sends()}
         self.pollers: dict[tuple[Key, Message], list[Event]] = defaultdict(list)
         self.seen: dict[Key, set[Message]] = {}  # messages shown by ok polls
-        for event in self.done:
+        for event in self.completions:
             for key, message in event.polls():
                 self.pollers[key, message].append(event)
             for key, pairs in event.polled.items() if event.op.type == "ok" else ():
@@ -109,13 +109,13 @@ class History:
         A key without known offsets has an empty log.
         """
         logs: dict[Key, Offsets] = {}
-        for event in self.done:
+        for event in self.completions:
             sources = [event.sent, event.polled] if self.took_effect(event) else [event.polled]
             for key, pairs in (item for source in sources for item in source.items()):
                 for offset, message in pairs:
                     if offset is not None:
-                        there = logs.setdefault(key, {}).setdefault(offset, {})
-                        there.setdefault(message, event)
+                        messages = logs.setdefault(key, {}).setdefault(offset, {})
+                        messages.setdefault(message, event)
         return defaultdict(lambda: Log({}), {key: Log(offsets) for key, offsets in logs.items()})
 
     def took_effect(self, event: Event) -> bool:
@@ -137,11 +137,11 @@ def _micro_ops(op: Op) -> tuple[Messages, Messages]:
                 sent.setdefault(identity(key), []).append((offset, identity(message)))
             elif name == Keyword("poll"):
                 for key, pairs in ((rest and rest[0]) or {}).items():
-                    shown = polled.setdefault(identity(key), [])
+                    messages = polled.setdefault(identity(key), [])
                     for offset, message in pairs or []:
                         if not isinstance(offset, int | None):
                             raise ValueError
-                        shown.append((offset, identity(message)))
+                        messages.append((offset, identity(message)))
             else:
                 raise ValueError
     except (TypeError, ValueError, AttributeError) as error:

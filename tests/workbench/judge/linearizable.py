@@ -28,30 +28,30 @@ def check(ops: Sequence[Op], budget: int = BUDGET, assumptions: Assumptions = US
     files: dict[str, str] = {}
     for key, events in by_key(ops).items():
         name = "the register" if key is None else f"key {show(key)}"
-        found = analyse(events, budget, assumptions, name)
-        if found.valid is False:
+        analysis = analyse(events, budget, assumptions, name)
+        if analysis.valid is False:
             lenient = analyse(events, budget, replace(assumptions, strict=False), name)
             if lenient.valid is not False:
-                findings.append(_finding(found, "warning", IGNORED))
-            found = lenient
-        valid[key] = found.valid
-        if found.valid is not True:
-            findings.append(_finding(found, "reason"))
-        if found.valid is False:
-            drawn = drawing.orders(name, operations(events), found)
-            files[f"independent/{show(key)}/linear.svg"] = drawn
+                findings.append(_finding(analysis, "warning", IGNORED))
+            analysis = lenient
+        valid[key] = analysis.valid
+        if analysis.valid is not True:
+            findings.append(_finding(analysis, "reason"))
+        if analysis.valid is False:
+            svg = drawing.orders(name, operations(events), analysis)
+            files[f"independent/{show(key)}/linear.svg"] = svg
     entries = {
-        "results": {key: keyed({"valid?": UNKNOWN if one is None else one})
-                    for key, one in valid.items()},
-        "failures": [key for key, one in valid.items() if one is False],
+        "results": {key: keyed({"valid?": UNKNOWN if verdict is None else verdict})
+                    for key, verdict in valid.items()},
+        "failures": [key for key, verdict in valid.items() if verdict is False],
     }  # fmt: skip
-    findings.sort(key=lambda one: not one.operations)  # invalid keys before unknown ones
+    findings.sort(key=lambda finding: not finding.operations)  # invalid keys before unknown ones
     return Verdict.of(merge(valid.values()), entries, findings, files)
 
 
 def _finding(analysis: Analysis, severity: str, more: str = "") -> Finding:
-    named = tuple(operation.start_index for operation in analysis.named)
-    return Finding(analysis.why + more, severity=severity, operations=named)
+    indices = tuple(operation.start_index for operation in analysis.named)
+    return Finding(analysis.why + more, severity=severity, operations=indices)
 
 
 def first_values(ops: Sequence[Op]) -> list[Any]:
@@ -59,12 +59,12 @@ def first_values(ops: Sequence[Op]) -> list[Any]:
 
     An ok operation saw each of them, and began before the first ok write or cas was complete.
     """
-    found: dict[Any, Any] = {}
+    values: dict[Any, Any] = {}
     for events in by_key(ops).values():
-        known = [operation for operation in operations(events) if operation.type == "ok"]
-        first = min((op.end_index or 0 for op in known if op.f != "read"), default=math.inf)
-        for operation in known:
-            seen = operation.value[0] if operation.f == "cas" else operation.value
-            if operation.f != "write" and operation.start_index < first and seen is not None:
-                found.setdefault(identity(seen), seen)
-    return list(found.values())
+        oks = [operation for operation in operations(events) if operation.type == "ok"]
+        first = min((op.end_index or 0 for op in oks if op.f != "read"), default=math.inf)
+        for operation in oks:
+            value = operation.value[0] if operation.f == "cas" else operation.value
+            if operation.f != "write" and operation.start_index < first and value is not None:
+                values.setdefault(identity(value), value)
+    return list(values.values())

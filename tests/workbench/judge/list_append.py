@@ -49,27 +49,27 @@ def check(ops: Sequence[Op], models: Sequence[str] = ("strict-serializable",)) -
 
 def analyse(ops: Sequence[Op]) -> Evidence:
     """Finds the edges of the graph, and all anomalies without a cycle."""
-    found = transactions(ops, ("r", "append"))
-    _verify(found)
-    reads = _distinct_reads(found)
+    history = transactions(ops, ("r", "append"))
+    _verify(history)
+    reads = _distinct_reads(history)
     orders = {key: list(dict.fromkeys(lists[-1])) for key, lists in reads.items()}
-    _verify_appended(found, orders)
-    graph = Graph(((txn.op, txn.begun) for txn in found.possible), (WW, WR, RW))
-    _versions(found, orders).link(graph)
+    _verify_appended(history, orders)
+    graph = Graph(((txn.op, txn.begun) for txn in history.possible), (WW, WR, RW))
+    _versions(history, orders).link(graph)
     anomalies = [
-        *without_cycle(found, "append"),
-        *(one for txn in found.oks for one in (*_internal(txn), *_future_read(txn))),
-        *_duplicates(found),
+        *without_cycle(history, "append"),
+        *(case for txn in history.oks for case in (*_internal(txn), *_future_read(txn))),
+        *_duplicates(history),
         *_incompatible(reads),
-        *_dirty_updates(found, orders),
+        *_dirty_updates(history, orders),
     ]
     return Evidence(graph, anomalies)
 
 
-def _verify(found: Transactions) -> None:
+def _verify(history: Transactions) -> None:
     """Raises HistoryError if an element is appended twice."""
     appended: set[tuple[Key, Element]] = set()
-    for txn in found.events:
+    for txn in history.events:
         for mop in txn.mops:
             if mop.f == "append" and txn.begun is txn.op:
                 if (mop.key, mop.value) in appended:
@@ -80,14 +80,14 @@ def _verify(found: Transactions) -> None:
                 appended.add((mop.key, mop.value))
 
 
-def _distinct_reads(found: Transactions) -> dict[Key, list[List]]:
+def _distinct_reads(history: Transactions) -> dict[Key, list[List]]:
     """Returns the distinct reads of each key, the shortest first.
 
     Without a read, a single append is the whole list.
     """
     appends: dict[Key, list[Element]] = {}
     distinct: dict[Key, dict[List, None]] = {}
-    for txn in found.possible:
+    for txn in history.possible:
         for mop in txn.mops:
             if mop.f == "append":
                 appends.setdefault(mop.key, []).append(mop.value)
@@ -102,13 +102,13 @@ def _distinct_reads(found: Transactions) -> dict[Key, list[List]]:
     return reads
 
 
-def _verify_appended(found: Transactions, orders: dict[Key, list[Element]]) -> None:
+def _verify_appended(history: Transactions, orders: dict[Key, list[Element]]) -> None:
     """Raises HistoryError if a read shows an element that no transaction appended.
 
     Elle asserts this, too (elle.list-append/dirty-update-cases). The order of the other appends is
     then not certain.
     """
-    appended = found.writers(found.events, "append")
+    appended = history.writers(history.events, "append")
     for key, order in orders.items():
         for element in order:
             if (key, element) not in appended:
@@ -118,18 +118,18 @@ def _verify_appended(found: Transactions, orders: dict[Key, list[Element]]) -> N
                 )
 
 
-def _versions(found: Transactions, orders: dict[Key, list[Element]]) -> Versions:
+def _versions(history: Transactions, orders: dict[Key, list[Element]]) -> Versions:
     """Names each version of a list by its last element."""
     versions = Versions()
     for key, order in orders.items():
         for before, after in pairwise([None, *order]):
             versions.next[key, before][after] = None
-    known = {(key, element) for key, order in orders.items() for element in order}
-    for txn in found.possible:
+    ordered_elements = {(key, element) for key, order in orders.items() for element in order}
+    for txn in history.possible:
         for mop in txn.mops:
             if mop.f == "append":
                 versions.writers[mop.key, mop.value].append(txn)
-                if (mop.key, mop.value) not in known:
+                if (mop.key, mop.value) not in ordered_elements:
                     last = orders.get(mop.key, [None])[-1]
                     versions.next[mop.key, last][mop.value] = None
                     versions.unread.add((mop.key, mop.value))
@@ -168,11 +168,11 @@ def _internal(txn: Txn) -> Iterator[Anomaly]:
 
 def _future_read(txn: Txn) -> Iterator[Anomaly]:
     """Yields the first read of an element that the transaction appends later."""
-    seen: set[tuple[Key, Element]] = set()
+    elements_read: set[tuple[Key, Element]] = set()
     for mop in txn.mops:
         if mop.f == "r":
-            seen.update((mop.key, element) for element in mop.value or ())
-        elif (mop.key, mop.value) in seen:
+            elements_read.update((mop.key, element) for element in mop.value or ())
+        elif (mop.key, mop.value) in elements_read:
             words = (
                 f"T1 read {show(mop.value)} in key {show(mop.key)} before it appended this element."
             )
@@ -183,8 +183,8 @@ def _future_read(txn: Txn) -> Iterator[Anomaly]:
 # Anomalies of a key
 
 
-def _duplicates(found: Transactions) -> Iterator[Anomaly]:
-    for txn, mop in found.reads:
+def _duplicates(history: Transactions) -> Iterator[Anomaly]:
+    for txn, mop in history.reads:
         if len({*(mop.value or ())}) < len(mop.value or ()):
             words = f"T1 read {show(mop.value)} in key {show(mop.key)}; but each element is "
             yield anomaly("duplicate-elements", f"{words}appended once.", txn)
@@ -204,12 +204,14 @@ def _incompatible(reads: dict[Key, list[List]]) -> Iterator[Anomaly]:
                 break
 
 
-def _dirty_updates(found: Transactions, orders: dict[Key, list[Element]]) -> Iterator[Anomaly]:
+def _dirty_updates(history: Transactions, orders: dict[Key, list[Element]]) -> Iterator[Anomaly]:
     """Yields each committed append that follows one of a failed transaction.
 
     Transactions of unknown outcome between the two are skipped.
     """
-    writers = found.writers([*found.possible, *found.failed], "append") if found.failed else {}
+    if not history.failed:
+        return
+    writers = history.writers([*history.possible, *history.failed], "append")
     for key, order in orders.items():
         failed: Txn | None = None
         since: list[Element] = []

@@ -177,14 +177,14 @@ class Register:
         return None
 
     def _failed(self, operation: Operation) -> Rule | None:
-        error, told = error_code(operation.error), self.assumptions.strict
-        if operation.f in ("read", "cas") and told and error in NOT_FOUND:
+        error, is_evidence = error_code(operation.error), self.assumptions.strict
+        if operation.f in ("read", "cas") and is_evidence and error in NOT_FOUND:
             return Rule(operation, frozenset([ABSENT]), None)
         if operation.f != "cas":
             return None
         if error is None:
-            told, error = self._mismatched, 22
-        if told and error in MISMATCH:
+            is_evidence, error = self._mismatched, 22
+        if is_evidence and error in MISMATCH:
             return Rule(operation, self._seen(operation.value[0]), None, negated=True)
         return None
 
@@ -192,14 +192,14 @@ class Register:
         """Says how an operation contradicts the register's state."""
         operation = rule.operation
         if rule.negated:
-            saw = f"{operation} failed"
+            outcome = f"{operation} failed"
         elif operation.type == "fail":
-            saw = f"{operation.f} found nothing"
+            outcome = f"{operation.f} found nothing"
         elif operation.f == "read":
-            saw = f"read found {show(operation.value)}"
+            outcome = f"read found {show(operation.value)}"
         else:
-            saw = f"{operation} succeeded"
-        return f"{saw}, but {self.name} {held}"
+            outcome = f"{operation} succeeded"
+        return f"{outcome}, but {self.name} {held}"
 
     def held(self, state: int) -> str:
         """Describes a state: `held 2` or `was absent`."""
@@ -215,15 +215,15 @@ class Register:
         """Returns the failed write of the value that an operation found, if no other made it."""
         if operation.type != "ok" or operation.f == "write":
             return None
-        found = identity(operation.value[0] if operation.f == "cas" else operation.value)
-        if self._numbers.get(found) in {rule.makes for rule in (*self.known, *self.unknown)}:
+        value = identity(operation.value[0] if operation.f == "cas" else operation.value)
+        if self._numbers.get(value) in {rule.makes for rule in (*self.known, *self.unknown)}:
             return None
         for failed in self.failed:
             if failed.f == "cas" and error_code(failed.error) in {None} | NOT_FOUND | MISMATCH:
                 continue  # it found another value
             written = failed.value[1] if failed.f == "cas" else failed.value
             earlier = failed.start_index < (operation.end_index or 0)
-            if failed.f != "read" and identity(written) == found and earlier:
+            if failed.f != "read" and identity(written) == value and earlier:
                 return failed
         return None
 
@@ -262,11 +262,11 @@ def analyse(
     """
     register = Register(ops, name, assumptions)
     share = min(budget, 50_000 + 2 * len(register.known))
-    found = None
+    analysis = None
     if candidates := _candidates(register.known, 10 * budget):
-        found = _search(register, candidates, share, deep=True)
-        found = found or _search(register, candidates, budget - share, deep=False)
-    return found or Analysis(
+        analysis = _search(register, candidates, share, deep=True)
+        analysis = analysis or _search(register, candidates, budget - share, deep=False)
+    return analysis or Analysis(
         None,
         f"{name} has no verdict: too many operations were concurrent for the budget of {budget:,} "
         "configurations; a larger `maelstrom check --budget` tries more, and takes more memory",
@@ -294,7 +294,7 @@ def _search(
             before = seen.get((level, mask, state), [])
             if any(other & used == other for other in before):
                 continue  # that one can reach all that this one can (Lowe's memoization)
-            seen[level, mask, state] = [*(one for one in before if one & used != used), used]
+            seen[level, mask, state] = [*(other for other in before if other & used != used), used]
             count += 1 + (mask.bit_length() + used.bit_length()) // WIDE
             if count > budget:
                 return None
@@ -371,8 +371,8 @@ def _invalid(register: Register, failed: Rule, dead_ends: dict[int, Link]) -> An
         writes.pop()
         proofs.pop()
     elif len(ends) > 2:
-        shown = [register.show(state) for state, _ in ends]
-        held = [f"held {', '.join(shown[:-1])} or {shown[-1]}"]
+        values = [register.show(state) for state, _ in ends]
+        held = [f"held {', '.join(values[:-1])} or {values[-1]}"]
         writes, proofs = [], []
     why = f"process {operation.process}'s {register.impossible(failed, ', '.join(held))}"
     why += f"; the {operation.f} was {at(operation)}"
@@ -383,7 +383,7 @@ def _invalid(register: Register, failed: Rule, dead_ends: dict[int, Link]) -> An
     for state, link in ends:
         text, problem = register.show(state), register.impossible(failed, register.held(state))
         paths.append([*_last_steps(register, link), Step(operation, text, text, problem)])
-    named = [one for one in (operation, *writes, *proofs, refused) if one]
+    named = [op for op in (operation, *writes, *proofs, refused) if op]
     return Analysis(False, why, named, paths)
 
 
@@ -397,14 +397,17 @@ def _last_change(link: Link | None) -> Operation | None:
 
 
 def _proof(link: Link | None, operation: Operation) -> Operation | None:
-    """Returns what saw the last change before an operation began, if that change had not ended."""
-    seen, write = list[Operation](), _last_change(link)
+    """Returns an operation that saw the last change, and ended before `operation` began.
+
+    Returns None if the change itself had ended by then, and so needs no proof.
+    """
+    observers, write = list[Operation](), _last_change(link)
     while link and not (link[1] and link[1][-1].operation is write):
-        seen += [rule.operation for rule in link[1] if not rule.negated]
+        observers += [rule.operation for rule in link[1] if not rule.negated]
         link = link[0]
     if not write or (write.end_index or math.inf) < operation.start_index:
         return None
-    return next((one for one in seen if (one.end_index or 0) < operation.start_index), None)
+    return next((op for op in observers if (op.end_index or 0) < operation.start_index), None)
 
 
 def _is_open(operation: Operation | None) -> bool:

@@ -57,32 +57,32 @@ def check(ops: Sequence[Op], models: Sequence[str] = ("strict-serializable",)) -
 
 def analyse(ops: Sequence[Op]) -> Evidence:
     """Finds the edges of the graph, and all anomalies without a cycle."""
-    found = transactions(ops, ("r", "w"))
-    types = {type(mop.key): mop.key for txn in found.events for mop in txn.mops}
+    history = transactions(ops, ("r", "w"))
+    types = {type(mop.key): mop.key for txn in history.events for mop in txn.mops}
     if len(types) > 1:
         examples = " and ".join(map(show, types.values()))
         raise HistoryError(f"keys have several types, such as {examples}")
-    versions, cyclic = _versions(found)
-    graph = Graph(((txn.op, txn.begun) for txn in found.possible), (WR, WW, RW))
+    versions, cyclic = _versions(history)
+    graph = Graph(((txn.op, txn.begun) for txn in history.possible), (WR, WW, RW))
     versions.link(graph, loops=True)
     anomalies = [
-        *without_cycle(found, "w"),
-        *(one for txn in found.oks for one in _internal(txn)),
+        *without_cycle(history, "w"),
+        *(case for txn in history.oks for case in _internal(txn)),
         *cyclic,
     ]
-    return Evidence(
-        graph, anomalies, [*_always_nil(found), *_changed(found)], _unwritten(found), [*_old(found)]
-    )
+    warnings = [*_always_nil(history), *_nil_then_value(history)]
+    return Evidence(graph, anomalies, warnings, _unwritten(history), [*_staleness(history)])
 
 
-def _versions(found: Transactions) -> tuple[Versions, list[Anomaly]]:
+def _versions(history: Transactions) -> tuple[Versions, list[Anomaly]]:
     """Returns the known versions, and the keys whose versions have no possible order.
 
-    If there are such keys, the order by reads that writes follow is dropped for all keys.
+    If there are such keys, the rule that writes follow reads is dropped for all keys.
     """
     versions = Versions()
-    later: list[tuple[Key, Value, Value]] = []  # a transaction read the first, wrote the other
-    for txn in found.possible:
+    # A transaction read the first value of each succession, and then wrote the second.
+    successions: list[tuple[Key, Value, Value]] = []
+    for txn in history.possible:
         reads, writes = external(txn)
         for mop in (*writes.values(), *reads.values()):
             if mop.value is not None:
@@ -94,24 +94,24 @@ def _versions(found: Transactions) -> tuple[Versions, list[Anomaly]]:
                 versions.readers[mop.key, mop.value].append(txn)
                 after = writes[mop.key].value if mop.key in writes else None
                 if mop.value is not None and after is not None:
-                    later.append((mop.key, mop.value, after))
+                    successions.append((mop.key, mop.value, after))
     for (key, value), writers in versions.writers.items():
         if len(writers) > 1 and (key, value) in versions.readers:
             raise HistoryError(
                 f"{len(writers)} transactions wrote {show(value)} to key {show(key)}, so a read of "
                 "it does not tell its writer"
             )
-    cyclic = list(_cyclic(later))
-    for key, value, after in () if cyclic else later:
+    cyclic = list(_cyclic(successions))
+    for key, value, after in () if cyclic else successions:
         versions.next[key, value][after] = None
     return versions, cyclic
 
 
-def _cyclic(later: Iterable[tuple[Key, Value, Value]]) -> Iterator[Anomaly]:
-    following: dict[tuple[Key, Value], list[tuple[Key, Value]]] = defaultdict(list)
-    for key, value, after in later:
-        following[key, value].append((key, after))
-    for component in components([*following], lambda version: following.get(version, ())):
+def _cyclic(successions: Iterable[tuple[Key, Value, Value]]) -> Iterator[Anomaly]:
+    successors: dict[tuple[Key, Value], list[tuple[Key, Value]]] = defaultdict(list)
+    for key, value, after in successions:
+        successors[key, value].append((key, after))
+    for component in components([*successors], lambda version: successors.get(version, ())):
         if len(component) > 1:
             key = component[0][0]
             values = sorted((value for _, value in component), key=show)
@@ -140,87 +140,89 @@ def _internal(txn: Txn) -> Iterator[Anomaly]:
 # Reads that no store can give, but that Elle lets pass
 
 
-def _unwritten(found: Transactions) -> list[Finding]:
+def _unwritten(history: Transactions) -> list[Finding]:
     """Warns of the reads of values that no other transaction wrote."""
     writers: dict[tuple[Key, Value], set[int]] = defaultdict(set)  # indices of the invocations
-    for txn in found.events:
+    for txn in history.events:
         for mop in txn.mops:
             if mop.f == "w":
                 writers[mop.key, mop.value].add(txn.begun.index)
     reads = 0
-    bad = []
-    for txn in found.oks:
+    bad_reads = []
+    for txn in history.oks:
         for mop in external(txn)[0].values():
             if mop.value is not None:
                 reads += 1
                 if not writers.get((mop.key, mop.value), set()) - {txn.begun.index}:
-                    bad.append((txn, mop))
-    if not bad:
+                    bad_reads.append((txn, mop))
+    if not bad_reads:
         return []
-    txn, mop = bad[0]
+    txn, mop = bad_reads[0]
     text = (
         f"Process {txn.op.process}'s transaction {at(txn.op)} read {show(mop.value)} in key "
         f"{show(mop.key)}, but no other transaction wrote this value"
-        f"{mistyped(mop.value, writers, mop.key)} (such reads: {len(bad):,} of {reads:,})."
+        f"{mistyped(mop.value, writers, mop.key)} (such reads: {len(bad_reads):,} of {reads:,})."
     )
     return [warning(text, txn.op)]
 
 
-def _changed(found: Transactions) -> list[Finding]:
+def _nil_then_value(history: Transactions) -> list[Finding]:
     """Warns of the first transaction that read nil in a key, and then a value of another one."""
-    for txn in found.oks:
-        seen: dict[Key, Value] = {}
+    for txn in history.oks:
+        state: dict[Key, Value] = {}
         for mop in txn.mops:
-            if mop.f == "r" and mop.key in seen and seen[mop.key] is None is not mop.value:
+            if mop.f == "r" and mop.key in state and state[mop.key] is None is not mop.value:
                 text = (
                     f"Process {txn.op.process}'s transaction {at(txn.op)} read nil in key "
                     f"{show(mop.key)}, and then {show(mop.value)}, though it did not write the key."
                 )
                 return [warning(text, txn.op)]
-            seen[mop.key] = mop.value
+            state[mop.key] = mop.value
     return []
 
 
-def _old(found: Transactions) -> Iterator[Finding]:
+def _staleness(history: Transactions) -> Iterator[Finding]:
     """Warns of reads of a value that another one had replaced before the transaction began."""
     writes: dict[Key, list[Txn]] = defaultdict(list)  # in the order of their ends
     writer: dict[tuple[Key, Value], Txn] = {}
-    for txn in sorted(found.oks, key=lambda txn: txn.op.index):
+    for txn in sorted(history.oks, key=lambda txn: txn.op.index):
         for mop in external(txn)[1].values():
             writes[mop.key].append(txn)
             writer[mop.key, mop.value] = txn
-    # By key: the ends of the writes, and of those until then the one that began last.
+    # By key: the end of each write, and the write that began last among those ended by then.
     ends = {key: [txn.op.index for txn in txns] for key, txns in writes.items()}
     last = {key: [*accumulate(txns, lambda *both: max(both, key=lambda txn: txn.begun.index))]
             for key, txns in writes.items()}  # fmt: skip
-    bad = [
-        (txn, mop, after) for txn in found.oks for mop in external(txn)[0].values()
+    stale_reads = [
+        (txn, mop, after) for txn in history.oks for mop in external(txn)[0].values()
         if (first := writer.get((mop.key, mop.value)))
         if (place := bisect(ends[mop.key], txn.begun.index))
         if (after := last[mop.key][place - 1]).begun.index > first.op.index
     ]  # fmt: skip
-    for txn, mop, after in bad[:1]:
+    for txn, mop, after in stale_reads[:1]:
         yield warning(
             f"Process {txn.op.process}'s transaction {at(txn.begun)} read {show(mop.value)} in key "
             f"{show(mop.key)}, but process {after.op.process} had replaced this value by "
-            f"{show(external(after)[1][mop.key].value)} {at(after.op)} (such reads: {len(bad):,}).",
+            f"{show(external(after)[1][mop.key].value)} {at(after.op)} "
+            f"(such reads: {len(stale_reads):,}).",
             txn.op, after.op,
         )  # fmt: skip
 
 
-def _always_nil(found: Transactions) -> list[Finding]:
+def _always_nil(history: Transactions) -> list[Finding]:
     """Warns if all reads of written keys found nil."""
-    written: dict[Key, int] = {}  # index at which the first write was acknowledged
-    late = 0  # reads that began after a write
-    for txn in found.oks:
+    first_writes: dict[Key, int] = {}  # index at which the first write was acknowledged
+    late_reads = 0  # reads that began after a write
+    for txn in history.oks:
         reads, writes = external(txn)
         if any(mop.value is not None for mop in reads.values()):
             return []
         if txn.begun is not txn.op:
-            late += sum(written.get(key, txn.op.index) < txn.begun.index for key in reads)
+            start = txn.begun.index
+            late_reads += sum(first_writes.get(key, txn.op.index) < start for key in reads)
         for key in writes:
-            written.setdefault(key, txn.op.index)
-    if not late:
+            first_writes.setdefault(key, txn.op.index)
+    if not late_reads:
         return []
     text = "No read of a written key ever returned a value: all reads that began after an "
-    return [warning(f"{text}acknowledged write of their key found nil ({late:,}).")]
+    return [warning(f"{text}acknowledged write of their key found nil ({late_reads:,}).")]

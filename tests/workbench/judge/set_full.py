@@ -87,20 +87,20 @@ def check(ops: Sequence[Op]) -> Verdict:
     With keys, a read begins as `[key nil]`, and an element is added as `[key element]`
     (jepsen.independent).
     """
-    begun = (op.value for op in ops if op.type == "invoke" and op.f == "read")
-    if not any(isinstance(value, list) and value[1:] == [None] for value in begun):
+    arguments = (op.value for op in ops if op.type == "invoke" and op.f == "read")
+    if not any(isinstance(value, list) and value[1:] == [None] for value in arguments):
         return _check_set(ops)
-    found = {key: _check_set(events) for key, events in by_key(ops).items()}
+    verdicts = {key: _check_set(events) for key, events in by_key(ops).items()}
     findings = [
-        replace(one, text=f"Key {show(key)}: {one.text}")
-        for key, verdict in found.items() for one in verdict.findings
+        replace(finding, text=f"Key {show(key)}: {finding.text}")
+        for key, verdict in verdicts.items() for finding in verdict.findings
     ]  # fmt: skip
     lost = [
         [key, element]
-        for key, verdict in found.items() for element in verdict.results[Keyword("lost")]
+        for key, verdict in verdicts.items() for element in verdict.results[Keyword("lost")]
     ]  # fmt: skip
-    entries = {"results": {key: verdict.results for key, verdict in found.items()}, "lost": lost}
-    return Verdict.of(merge(verdict.valid for verdict in found.values()), entries, findings)
+    entries = {"results": {key: verdict.results for key, verdict in verdicts.items()}, "lost": lost}
+    return Verdict.of(merge(verdict.valid for verdict in verdicts.values()), entries, findings)
 
 
 def _check_set(ops: Sequence[Op]) -> Verdict:
@@ -110,31 +110,31 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
         for op in events
         if op.type == "invoke" and op.f in ADDS
     }
-    done = [pair for pair in paired(events) if pair[0].type == "ok"]
-    reads = [pair for pair in done if pair[1].f == "read"]
-    _find_known(elements, done)
+    oks = [pair for pair in paired(events) if pair[0].type == "ok"]
+    reads = [pair for pair in oks if pair[1].f == "read"]
+    _find_known(elements, oks)
     _find_last(elements, reads)
 
-    found: dict[str, list[Element]] = {"stable": [], "lost": [], "never-read": []}
+    by_outcome: dict[str, list[Element]] = {"stable": [], "lost": [], "never-read": []}
     for element in in_order(elements.values(), key=lambda element: element.value):
-        found[element.outcome].append(element)
-    stable, lost = found["stable"], found["lost"]
-    found["stale"] = [element for element in stable if element.latency > 0]
+        by_outcome[element.outcome].append(element)
+    stable, lost = by_outcome["stable"], by_outcome["lost"]
+    by_outcome["stale"] = [element for element in stable if element.latency > 0]
     entries: dict[str, Any] = {"attempt-count": len(elements)}
-    for name, some in found.items():
-        entries[f"{name}-count"] = len(some)
+    for name, group in by_outcome.items():
+        entries[f"{name}-count"] = len(group)
         if name != "stable":
-            entries[name] = [element.value for element in some]
-    worst = sorted(found["stale"], key=lambda element: element.latency)[::-1]
+            entries[name] = [element.value for element in group]
+    worst = sorted(by_outcome["stale"], key=lambda element: element.latency)[::-1]
     entries["worst-stale"] = [element.to_map() for element in worst[:WORST_KEPT]]
     entries |= {"duplicated-count": 0, "duplicated": {}}  # Jepsen's checker never finds any
     for name in ("stable", "lost"):
-        if found[name]:
-            entries[f"{name}-latencies"] = _quantiles(found[name])
+        if by_outcome[name]:
+            entries[f"{name}-latencies"] = _quantiles(by_outcome[name])
     valid = False if lost else True if stable else None
     findings, changed = _overlooked(events, bool(valid))
     lost = [element for element in lost if identity(element.value) not in changed]
-    findings += _late([*elements.values()], reads) if valid else []
+    findings += _late_element([*elements.values()], reads) if valid else []
     findings += [_lost(element) for element in lost[-1:]]
     if len(lost) > 1:
         findings.append(missing(f"{len(lost):,} elements are missing."))
@@ -148,11 +148,11 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
     return Verdict.of(valid, entries, findings)
 
 
-def _find_known(elements: dict[Any, Element], done: Sequence[Pair]) -> None:
+def _find_known(elements: dict[Any, Element], oks: Sequence[Pair]) -> None:
     unknown = set(elements)
-    for op, _ in done:
-        shown = _identities(op) if op.f == "read" else [identity(op.value)] if op.f in ADDS else []
-        for name in unknown.intersection(shown):
+    for op, _ in oks:
+        names = _identities(op) if op.f == "read" else [identity(op.value)] if op.f in ADDS else []
+        for name in unknown.intersection(names):
             if elements[name].add.index < op.index:
                 elements[name].known = op
                 unknown.discard(name)
@@ -164,39 +164,39 @@ def _overlooked(events: Sequence[Op], valid: bool) -> tuple[list[Finding], set[i
     Returns them, and the integers that came back with another type. The first of these is the
     reason if the history is not valid.
     """
-    begun = set[Any]()
+    added = set[Any]()
     foreign: dict[Any, Finding] = {}
     repeated: list[Finding] = []
     for op in events:
         if op.type == "invoke" and op.f in ADDS:
-            begun.add(identity(op.value))
+            added.add(identity(op.value))
         elif (op.type, op.f) == ("ok", "read"):
-            shown = _identities(op)
-            distinct = set(shown)
+            names = _identities(op)
+            distinct = set(names)
             where = f"Process {op.process}'s read {at(op)} shows element"
-            if len(distinct) < len(shown) and not repeated:  # the other reads are like this one
-                name, count = Counter(shown).most_common(1)[0]
+            if len(distinct) < len(names) and not repeated:  # the other reads are like this one
+                name, count = Counter(names).most_common(1)[0]
                 repeated = [warning(f"{where} {show(name)} at {count} places.", op)]
-            for name in sorted(distinct - begun - foreign.keys(), key=shown.index):
-                slip = mistyped(name, begun)
+            for name in sorted(distinct - added - foreign.keys(), key=names.index):
+                slip = mistyped(name, added)
                 text = f"{where} {show(name)}, but nobody had added it{slip}."
                 foreign[name] = warning(text, op)
-    changed = {name: one for name, one in foreign.items() if mistyped(name, begun)}
-    others = [one for name, one in foreign.items() if name not in changed]
+    changed = {name: finding for name, finding in foreign.items() if mistyped(name, added)}
+    others = [finding for name, finding in foreign.items() if name not in changed]
     severity = "warning" if valid else "reason"
-    cause = [replace(one, severity=severity) for one in [*changed.values()][:1]]
+    cause = [replace(finding, severity=severity) for finding in [*changed.values()][:1]]
     return [*cause, *repeated, *others], {*map(original, changed)}
 
 
-def _late(elements: Sequence[Element], reads: Sequence[Pair]) -> Iterator[Finding]:
+def _late_element(elements: Sequence[Element], reads: Sequence[Pair]) -> Iterator[Finding]:
     """Finds a final read that lacks an element, though a later one shows it."""
-    for read, begun in reads if any(begun.extra("final?") for _, begun in reads) else ():
-        shown = {*_identities(read)}
-        for element in elements if begun.extra("final?") else ():
+    for read, start in reads if any(start.extra("final?") for _, start in reads) else ():
+        names = {*_identities(read)}
+        for element in elements if start.extra("final?") else ():
             known = element.known
-            if known and known.index < begun.index and identity(element.value) not in shown:
+            if known and known.index < start.index and identity(element.value) not in names:
                 text = (
-                    f"Process {read.process}'s final read {at(begun)} lacks element "
+                    f"Process {read.process}'s final read {at(start)} lacks element "
                     f"{show(element.value)}, which was known {at(known)}. A later read shows it."
                 )
                 yield warning(text, known, read)
@@ -210,13 +210,13 @@ def _find_last(elements: dict[Any, Element], reads: list[Pair]) -> None:
     operations on whole sets.
     """
     by_add = sorted(elements, key=lambda name: elements[name].add.index)
-    begun = [elements[name].add.index for name in by_add]
+    add_indices = [elements[name].add.index for name in by_add]
     no_present, no_absent = set(by_add), set(by_add)
     for read in sorted(reads, key=lambda read: read[1].index, reverse=True):
-        shown = set(_identities(read[0]))
-        added = by_add[: bisect(begun, read[0].index)]  # before the read ended
-        present = {name for name in no_present & shown if elements[name].add.index < read[0].index}
-        absent = no_absent.intersection(added) - shown
+        names = set(_identities(read[0]))
+        added = by_add[: bisect(add_indices, read[0].index)]  # before the read ended
+        present = {name for name in no_present & names if elements[name].add.index < read[0].index}
+        absent = no_absent.intersection(added) - names
         for name in present:
             elements[name].last_present = read
         for name in absent:
@@ -251,7 +251,7 @@ def _lost(element: Element) -> Finding:
     if known.f == "read":
         proof = f"process {known.process} read it {at(known)}"
     _, begin = absent
-    lacks = f"process {begin.process}'s read, begun {at(begin)}, lacks it"
-    seen = "no later read shows it" if present else "no read has ever shown it"
-    text = f"Element {show(element.value)} is missing: {proof}, but {lacks}, and {seen}."
+    absence = f"process {begin.process}'s read, begun {at(begin)}, lacks it"
+    sequel = "no later read shows it" if present else "no read has ever shown it"
+    text = f"Element {show(element.value)} is missing: {proof}, but {absence}, and {sequel}."
     return missing(text, known, begin)

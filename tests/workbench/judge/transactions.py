@@ -65,7 +65,7 @@ class Transactions:
         return ((txn, mop) for txn in self.oks for mop in txn.mops if mop.f == "r")
 
     def writers(self, txns: Iterable[Txn], write: str) -> dict[tuple[Any, Any], Txn]:
-        """Returns the last of some transactions that wrote a value to a key, by both."""
+        """Maps each key and value to the last of `txns` that wrote this value to the key."""
         return {(mop.key, mop.value): txn for txn in txns for mop in txn.mops if mop.f == write}
 
 
@@ -81,40 +81,43 @@ def external(txn: Txn) -> tuple[dict[Any, Mop], dict[Any, Mop]]:
     return reads, {mop.key: mop for mop in txn.mops if mop.f == "w"}
 
 
-def transactions(ops: Iterable[Op], known: Sequence[str]) -> Transactions:
-    """Reads the transactions of a history. Raises HistoryError if it holds anything else."""
+def transactions(ops: Iterable[Op], fs: Sequence[str]) -> Transactions:
+    """Reads the transactions of a history. Raises HistoryError if it holds anything else.
+
+    `fs` names the micro-operations that a transaction may have.
+    """
     events = clients(ops)
-    begun = {op.index: start for op, start in paired(events)}
-    closed = {start.index for start in begun.values()}
-    found = Transactions([], [], [])
+    invocations = {op.index: start for op, start in paired(events)}
+    closed = {start.index for start in invocations.values()}
+    history = Transactions([], [], [])
     for op in events:
-        start = begun.get(op.index, op)
+        start = invocations.get(op.index, op)
         # In a log, the error of a transaction may stand in the place of its value.
         lost = op.type in ("fail", "info") and not isinstance(op.value, list)
-        txn = Txn(op, tuple(_mops(start if lost else op, known)), start)
-        found.events.append(txn)
+        txn = Txn(op, tuple(_mops(start if lost else op, fs)), start)
+        history.events.append(txn)
         if op.type == "fail":
-            found.failed.append(txn)
+            history.failed.append(txn)
         elif op.type != "invoke":
-            found.possible.append(txn)
+            history.possible.append(txn)
         elif op.index not in closed:
-            found.possible.append(replace(txn, op=replace(op, type="info")))
-    return found
+            history.possible.append(replace(txn, op=replace(op, type="info")))
+    return history
 
 
-def _mops(op: Op, known: Sequence[str]) -> Iterator[Mop]:
+def _mops(op: Op, fs: Sequence[str]) -> Iterator[Mop]:
     """Splits the value of an operation. Raises HistoryError for other micro-operations."""
     if not isinstance(op.value, list):
         raise HistoryError(f"the value at index {op.index} is not a transaction: {show(op.value)}")
     for form in op.value:
         f = str(getattr(form[0], "name", form[0])) if isinstance(form, list) and form else ""
-        if f not in known or len(form) != 3:
+        if f not in fs or len(form) != 3:
             raise HistoryError(
                 f"the transaction at index {op.index} has the micro-operation {show(form)}; "
-                f"known are {' and '.join(f':{name}' for name in known)}, with a key and a value"
+                f"known are {' and '.join(f':{name}' for name in fs)}, with a key and a value"
             )
         _, key, value = form
-        is_list = f == "r" and "append" in known and value is not None
+        is_list = f == "r" and "append" in fs and value is not None
         if is_list and not isinstance(value, list):
             raise HistoryError(f"the read {show(form)} at index {op.index} is not a list")
         yield Mop(f, identity(key), tuple(map(identity, value)) if is_list else identity(value))

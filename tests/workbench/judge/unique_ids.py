@@ -27,7 +27,7 @@ def check(ops: Sequence[Op]) -> Verdict:
     owners: dict[Any, list[Op]] = {}  # by id: the completions that returned it
     for op in acknowledged:
         owners.setdefault(identity(op.value), []).append(op)
-    duplicated = [same for same in owners.values() if len(same) > 1]
+    duplicated = [group for group in owners.values() if len(group) > 1]
     valid: bool | None = not duplicated
     why = [*map(_why, duplicated)]
     try:
@@ -35,13 +35,13 @@ def check(ops: Sequence[Op]) -> Verdict:
     except TypeError as error:
         valid, span = None, None
         why.insert(0, reason(f"{error}, so the real checker crashes on these ids. {SAME}"))
-    most = sorted(duplicated, key=len, reverse=True)[:DUPLICATES_KEPT]
-    most = in_order(most, key=lambda same: same[0].value)
+    worst = sorted(duplicated, key=len, reverse=True)[:DUPLICATES_KEPT]
+    worst = in_order(worst, key=lambda group: group[0].value)
     entries = {
         "attempted-count": sum(op.type == "invoke" for op in generated),
         "acknowledged-count": len(acknowledged),
         "duplicated-count": len(duplicated),
-        "duplicated": {identity(same[0].value): len(same) for same in most},
+        "duplicated": {identity(group[0].value): len(group) for group in worst},
         "range": span,
     }
     return Verdict.of(valid, entries, why)
@@ -54,7 +54,7 @@ def _range(ids: list[Any]) -> list[Any]:
     return [min(present, key=key), max(present, key=key)] if present else [None, None]
 
 
-def _why(same: list[Op]) -> Finding:
-    owners = " and ".join(f"process {op.process} {at(op)}" for op in same[:2])
-    text = f"The id {show(same[0].value)} is not unique: {owners} received it."
-    return reason(text, *same[:2])
+def _why(completions: list[Op]) -> Finding:
+    owners = " and ".join(f"process {op.process} {at(op)}" for op in completions[:2])
+    text = f"The id {show(completions[0].value)} is not unique: {owners} received it."
+    return reason(text, *completions[:2])

@@ -51,27 +51,28 @@ class Verdict:
     ) -> Verdict:  # fmt: skip
         """Makes a verdict whose results are these entries, and the first sentences if any."""
         results = keyed({"valid?": UNKNOWN if valid is None else valid, **entries})
-        kept: list[Finding] = []
+        selection: list[Finding] = []
         for severity, name in ("reason", "why"), ("warning", "warnings"):
-            same = [one for one in findings if one.severity == severity]
-            alike, told = defaultdict[str, list[Finding]](list), list[Finding]()
-            for one in same:
-                alike[re.sub(r"[\d.,-]+", "", one.text)].append(one)
-            for kind in [*alike.values()][:MOST]:  # the last one that is told counts the others
+            kinds = defaultdict[str, list[Finding]](list)  # by their text without its numbers
+            for finding in findings:
+                if finding.severity == severity:
+                    kinds[re.sub(r"[\d.,-]+", "", finding.text)].append(finding)
+            examples: list[Finding] = []
+            for kind in [*kinds.values()][:MOST]:  # a kind's last example counts those left out
                 *first, last = kind[:ALIKE]
-                told += [*first, replace(last, count=last.count + len(kind[ALIKE:]))]
-            if told:
-                results[Keyword(name)] = [one.text for one in told]
-            kept += told
-        return cls(valid, results, kept, files or {})
+                examples += [*first, replace(last, count=last.count + len(kind[ALIKE:]))]
+            if examples:
+                results[Keyword(name)] = [finding.text for finding in examples]
+            selection += examples
+        return cls(valid, results, selection, files or {})
 
     @property
     def why(self) -> list[str]:
-        return [one.text for one in self.findings if one.severity == "reason"]
+        return [finding.text for finding in self.findings if finding.severity == "reason"]
 
     @property
     def warnings(self) -> list[str]:
-        return [one.text for one in self.findings if one.severity == "warning"]
+        return [finding.text for finding in self.findings if finding.severity == "warning"]
 
     @property
     def anomalies(self) -> list[str]:
@@ -80,9 +81,9 @@ class Verdict:
         Elle and the checker of kafka name them. For other checkers they are the names of the lists
         in ANOMALIES that are not empty.
         """
-        for named in ("anomaly-types", "bad-error-types"):
-            if found := get(self.results, named):
-                return sorted(type.name for type in found)
+        for key in ("anomaly-types", "bad-error-types"):
+            if types := get(self.results, key):
+                return sorted(type.name for type in types)
         return [name for entry, name in ANOMALIES.items() if get(self.results, entry)]
 
 
@@ -103,8 +104,8 @@ def warning(text: str, *events: Op) -> Finding:
 
 def merge(verdicts: Iterable[Any]) -> bool | None:
     """Combines verdicts: False if one is False, True if all are True, else None for unknown."""
-    found = set(verdicts)
-    return False if False in found else True if found <= {True} else None
+    values = set(verdicts)
+    return False if False in values else True if values <= {True} else None
 
 
 def get(results: Any, *names: Any) -> Any:
@@ -155,8 +156,8 @@ def mistyped(value: Any, written: Container[Any], *key: Any) -> str:
 
 def original(value: Any) -> int | None:
     """Returns the integer that a string or a float may have been. `value` is an identity."""
-    found = re.fullmatch(r"([0-9]{1,18})(\.0)?", str(value))
-    return int(found[1]) if found and isinstance(value, str | Symbol) else None
+    match = re.fullmatch(r"([0-9]{1,18})(\.0)?", str(value))
+    return int(match[1]) if match and isinstance(value, str | Symbol) else None
 
 
 def at(op: Op | Operation) -> str:
