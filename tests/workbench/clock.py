@@ -66,7 +66,7 @@ def dice(seed: int, name: str) -> random.Random:
 def chance(*names: object) -> float:
     """Returns a random number from 0 to 1, always the same one for the same names.
 
-    So what is drawn for one message does not depend on what happened to others.
+    This keeps the draws for one message independent of all other messages.
     """
     digest = blake2b(repr(names).encode(), digest_size=8).digest()
     return int.from_bytes(digest, "big") / 2**64
@@ -95,10 +95,10 @@ class Tasks:
     def start(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(coroutine)
         self.running[task] = None
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_done)
         return task
 
-    async def each(self, coroutines: Iterable[Coroutine[Any, Any, Any]]) -> None:
+    async def run_all(self, coroutines: Iterable[Coroutine[Any, Any, Any]]) -> None:
         """Runs coroutines side by side, and waits for all."""
         await asyncio.gather(*[self.start(coroutine) for coroutine in coroutines])
 
@@ -119,7 +119,7 @@ class Tasks:
                 task.cancel()
             await asyncio.gather(*self.running, return_exceptions=True)
 
-    def _ended(self, task: asyncio.Task[Any]) -> None:
+    def _on_done(self, task: asyncio.Task[Any]) -> None:
         del self.running[task]
         if not task.cancelled() and (error := task.exception()):
             self.fail(error)
@@ -234,11 +234,12 @@ def interruptible() -> Iterator[None]:
     def interrupt(number: int, frame: object) -> None:
         raise Interrupted(signal.Signals(number).name)
 
-    before = {number: signal.signal(number, interrupt) for number in (*SIGNALS, signal.SIGALRM)}
+    numbers = (*SIGNALS, signal.SIGALRM)
+    old_handlers = {number: signal.signal(number, interrupt) for number in numbers}
     try:
         yield
     finally:
-        for number, handler in before.items():
+        for number, handler in old_handlers.items():
             signal.signal(number, handler)
 
 

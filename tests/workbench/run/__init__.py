@@ -1,1 +1,1 @@
-"""The first step: runs a test. `test` tells its order, and `record` is what is known of it."""
+"""The first step: runs a test. `test` has its phases in order, and `record` holds its data."""

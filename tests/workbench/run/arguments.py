@@ -24,18 +24,18 @@ Number = TypeVar("Number", int, float)
 
 def program() -> str:
     """Returns the launcher as the user has typed it."""
-    typed = sys.argv[0]
-    return typed if Path(typed).name == "maelstrom" else "./maelstrom"
+    launcher = sys.argv[0]
+    return launcher if Path(launcher).name == "maelstrom" else "./maelstrom"
 
 
 class Parser(argparse.ArgumentParser):
     """A parser that exits with Maelstrom's status for a test that could not be run."""
 
     def error(self, message: str) -> None:  # type: ignore[override]
-        known = [name for action in self._actions for name in action.option_strings]
-        like = [name for word in message.split() for name in get_close_matches(word, known, 1)]
-        wrong = message.startswith("unrecognized") and like
-        hint = f"; did you mean {', '.join(like)}?" if wrong else ""
+        flags = [name for action in self._actions for name in action.option_strings]
+        matches = [name for word in message.split() for name in get_close_matches(word, flags, 1)]
+        is_typo = message.startswith("unrecognized") and matches
+        hint = f"; did you mean {', '.join(matches)}?" if is_typo else ""
         self.print_usage(sys.stderr)
         self.exit(CRASHED, f"{self.prog}: error: {message}{hint}\n")
 
@@ -77,25 +77,25 @@ def listed(text: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys(filter(None, re.split(r"\s*,\s*", text.strip()))))
 
 
-def names(known: Collection[str], text: str) -> tuple[str, ...]:
+def names(choices: Collection[str], text: str) -> tuple[str, ...]:
     """Converts comma-separated names."""
-    given = listed(text)
-    if unknown := [name for name in given if name not in known]:
+    selection = listed(text)
+    if strays := [name for name in selection if name not in choices]:
         raise argparse.ArgumentTypeError(
-            f"unknown: {', '.join(unknown)}; choose from {', '.join(known)}"
+            f"unknown: {', '.join(strays)}; choose from {', '.join(choices)}"
         )
-    return given
+    return selection
 
 
 def node_names(text: str) -> tuple[str, ...]:
     """Converts the comma-separated names of nodes."""
-    given = listed(text)
-    if wrong := [name for name in given if not NAME.fullmatch(name) or name in TYPES]:
+    node_ids = listed(text)
+    if misfits := [name for name in node_ids if not NAME.fullmatch(name) or name in TYPES]:
         raise argparse.ArgumentTypeError(
-            f"a node cannot be named {wrong[0]!r}: take names such as n1, but not those of clients "
-            f"(c1) and services ({', '.join(TYPES)})"
+            f"a node cannot be named {misfits[0]!r}: take names such as n1, but not those of "
+            f"clients (c1) and services ({', '.join(TYPES)})"
         )
-    return given
+    return node_ids
 
 
 def names_in(path: str) -> tuple[str, ...]:

@@ -54,28 +54,28 @@ class Crashed(Exception):
 class Client:
     """Sends one request at a time to its node, and waits for the reply.
 
-    `gave_up(client)` is called when no reply has come in time.
+    `on_timeout(client)` is called when no reply has come in time.
     """
 
     def __init__(
         self, node_id: str, network: Network, timeout: float,
-        gave_up: Callable[[Client], object] = lambda client: None,
+        on_timeout: Callable[[Client], object] = lambda client: None,
     ) -> None:  # fmt: skip
         self.client_id, self.node_id, self.timeout = network.join(self._receive), node_id, timeout
         self.state: dict[str, Any] = {}  # belongs to the workload
         self.request: Body = {}  # the last one
         self.request_id = 0  # of its message
         self.reply: Body | None = None  # to the last request
-        self._network, self._gave_up = network, gave_up
+        self._network, self._on_timeout = network, on_timeout
         self._waiting: asyncio.Future[Body | None] | None = None
 
-    async def call(self, type: str, fields: Body | None = None, *wanted: str) -> Body:
-        """Sends a request, and returns its reply, which must have these wanted fields alone.
+    async def call(self, type: str, fields: Body | None = None, *reply_keys: str) -> Body:
+        """Sends a request, and returns its reply, which must have exactly the `reply_keys`.
 
         Raises NoReply, Refused or Malformed.
         """
         reply = await self.ask(type, fields)
-        expect(reply, f"{type}_ok", {*wanted})
+        expect(reply, f"{type}_ok", {*reply_keys})
         return reply
 
     async def ask(self, type: str, fields: Body | None = None) -> Body:
@@ -106,31 +106,31 @@ class Client:
         if is_reply and self._waiting and not self._waiting.done():
             self._waiting.set_result(message["body"])
 
-    def _give_up(self, waiting: asyncio.Future[Body | None]) -> None:
-        if not waiting.done():
-            self._gave_up(self)
-            waiting.set_result(None)
+    def _give_up(self, future: asyncio.Future[Body | None]) -> None:
+        if not future.done():
+            self._on_timeout(self)
+            future.set_result(None)
 
 
 def expect(reply: Body, type: str, keys: set[str]) -> None:
     """Checks that a reply has this type, and no keys but these and the protocol's own."""
     if reply.get("type") != type:
-        found = f"not {json.dumps(reply['type'])}" if "type" in reply else "but it has none"
-        raise Malformed(f'its type must be "{type}", {found}')
-    if missing := sorted(keys - reply.keys()):
-        other = renamed(missing, reply)
-        raise Malformed(f'the field "{missing[0]}" is missing from the body{other}')
-    if extra := sorted(reply.keys() - keys - {"type", "msg_id", "in_reply_to"}):
-        fields = ", ".join(f'"{field}"' for field in extra)
-        raise Malformed(f"remove the field{'s' * (len(extra) > 1)} {fields} from the body")
+        detail = f"not {json.dumps(reply['type'])}" if "type" in reply else "but it has none"
+        raise Malformed(f'its type must be "{type}", {detail}')
+    if missing_keys := sorted(keys - reply.keys()):
+        hint = renamed(missing_keys, reply)
+        raise Malformed(f'the field "{missing_keys[0]}" is missing from the body{hint}')
+    if extra_keys := sorted(reply.keys() - keys - {"type", "msg_id", "in_reply_to"}):
+        fields = ", ".join(f'"{field}"' for field in extra_keys)
+        raise Malformed(f"remove the field{'s' * (len(extra_keys) > 1)} {fields} from the body")
     if reply.get("msg_id", 0).__class__ is not int:
         raise Malformed("its msg_id must be an integer")
 
 
-def renamed(wanted: Iterable[str], given: Iterable[str]) -> str:
-    """Says which wanted fields are given in another spelling: InReplyTo for in_reply_to."""
-    plain = {name.lower().replace("_", ""): name for name in given}
-    pairs = [(name, plain.get(name.replace("_", ""), name)) for name in wanted]
+def renamed(fields: Iterable[str], keys: Iterable[str]) -> str:
+    """Says which of the fields the keys spell differently: InReplyTo for in_reply_to."""
+    spellings = {name.lower().replace("_", ""): name for name in keys}
+    pairs = [(name, spellings.get(name.replace("_", ""), name)) for name in fields]
     return "".join(f'; write "{name}", not "{other}"' for name, other in pairs if other != name)
 
 
@@ -149,14 +149,14 @@ def completion(error: Exception, is_read: bool, catches: bool) -> Completion:
     operation may have happened. Where the workload does not catch errors, Jepsen makes all of them
     `:info`.
     """
-    unknown = "fail" if is_read else "info"
+    unsure_type = "fail" if is_read else "info"
     match error:
         case Crashed():
             return Completion("info")
         case Malformed():
             return Completion("info", MALFORMED, str(error))
         case NoReply() if catches:
-            return Completion(unknown, NET_TIMEOUT)
+            return Completion(unsure_type, NET_TIMEOUT)
         case NoReply():
             return Completion("info", f"{INDETERMINATE}Client read timeout")
         case Refused():
@@ -170,18 +170,18 @@ def completion(error: Exception, is_read: bool, catches: bool) -> Completion:
                 problem = "an error must have a code, an integer; this one has none"
             if not catches:
                 return Completion("info", _thrown(code, name, is_definite, reply), problem)
-            said = [Keyword(name), reply.get("text")]
-            return Completion("fail" if is_definite else unknown, said, problem)
+            details = [Keyword(name), reply.get("text")]
+            return Completion("fail" if is_definite else unsure_type, details, problem)
     raise error
 
 
 def _thrown(code: Any, name: str, is_definite: bool, body: Body) -> str:
     """Returns the text of the exception that Maelstrom's client throws for an error."""
-    thrown = {
+    exception = {
         "type": Keyword("rpc-error"),
         "code": code,
         "name": Keyword(name),
         "definite?": is_definite,
         "body": edn.keyed(body),
     }
-    return f"{INDETERMINATE}throw+: {edn.dumps(edn.keyed(thrown))}"
+    return f"{INDETERMINATE}throw+: {edn.dumps(edn.keyed(exception))}"

@@ -36,34 +36,34 @@ def parse(argv: Sequence[str]) -> Options:
     argv = list(argv)
     split = argv.index("--") if "--" in argv else len(argv)
     _describe_workload(argv[:split])
-    given, others = _parsed(argv[:split])
-    path = _binary(given.bin)
-    node_count = given.node_count or len(given.nodes)
-    concurrency = _concurrency(given, node_count)
-    _verify(given)
-    notes: list[str] = given.notes
+    args, others = _parse_options(argv[:split])
+    path = _binary(args.bin)
+    node_count = args.node_count or len(args.nodes)
+    concurrency = _concurrency(args, node_count)
+    _verify(args)
+    notes: list[str] = args.notes
     if not any(word.startswith(("-w", "--workload")) for word in argv[:split]):
-        notes.append(f"no -w: the workload is {given.workload}")
-    each = WORKLOADS[given.workload].threads_per_node
-    if not given.concurrency and each > 1:
-        notes.append(f"no --concurrency: {given.workload} takes {each}n, {concurrency} clients")
+        notes.append(f"no -w: the workload is {args.workload}")
+    per_node = WORKLOADS[args.workload].threads_per_node
+    if not args.concurrency and per_node > 1:
+        notes.append(f"no --concurrency: {args.workload} takes {per_node}n, {concurrency} clients")
     if strays := _strays(argv[split + 1 :]):
         notes.append(f"options of the test belong before --; the nodes get {', '.join(strays)}")
-    computed = {
+    overrides = {
         "bin": path,
         "node_count": node_count,
-        "nodes": () if given.node_count else given.nodes,
+        "nodes": () if args.node_count else args.nodes,
         "concurrency": concurrency,
         "notes": tuple(notes),
-        "seed": int.from_bytes(os.urandom(4), "big") if given.seed is None else given.seed,
+        "seed": int.from_bytes(os.urandom(4), "big") if args.seed is None else args.seed,
         "args": (*others, *argv[split + 1 :]),
     }
-    seed = () if given.seed is not None else ("--seed", str(computed["seed"]))
-    computed["command"] = (program(), "test", *argv[:split], *seed, *argv[split:])
-    return Options(**(vars(given) | computed))
+    seed = () if args.seed is not None else ("--seed", str(overrides["seed"]))
+    overrides["command"] = (program(), "test", *argv[:split], *seed, *argv[split:])
+    return Options(**(vars(args) | overrides))
 
 
-def _parsed(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
+def _parse_options(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
     """Parses the words before `--`. Also returns those that are no options.
 
     The binary gets them, as in Maelstrom (maelstrom.core/add-args).
@@ -76,15 +76,15 @@ def _parsed(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
                 f"{word} begins with a long dash, which is no hyphen: type "
                 f"{'-' if len(name) == 1 else '--'}{name}"
             )
-    given, others = p.parse_known_args(words)
-    more, others = jepsen().parse_known_args(others)
+    args, others = p.parse_known_args(words)
+    extras, others = jepsen().parse_known_args(others)
     if any(word.startswith("-") for word in others):
         p.error(f"unrecognized arguments: {' '.join(others)}")
-    nodes = () if given.nodes is NODES else given.nodes
-    given.nodes = tuple(dict.fromkeys([*more.nodes_file, *nodes, *more.node])) or NODES
-    given.notes = [f"{name.split()[0]} has no effect: {why}"
-                   for name, why in WITHOUT_EFFECT.items() if getattr(more, name)]  # fmt: skip
-    return given, others
+    nodes = () if args.nodes is NODES else args.nodes
+    args.nodes = tuple(dict.fromkeys([*extras.nodes_file, *nodes, *extras.node])) or NODES
+    args.notes = [f"{name.split()[0]} has no effect: {why}"
+                  for name, why in WITHOUT_EFFECT.items() if getattr(extras, name)]  # fmt: skip
+    return args, others
 
 
 def _strays(words: Sequence[str]) -> list[str]:
@@ -92,9 +92,10 @@ def _strays(words: Sequence[str]) -> list[str]:
 
     The short ones, and those that only this bench has, are more likely meant for the binary.
     """
-    known = {name for action in parser()._actions for name in action.option_strings} - only_here()
-    given = [word.split("=")[0] for word in words if word.startswith("--")]
-    return [name for name in given if name in known]
+    all_flags = {name for action in parser()._actions for name in action.option_strings}
+    maelstrom_flags = all_flags - only_here()
+    flags = [word.split("=")[0] for word in words if word.startswith("--")]
+    return [name for name in flags if name in maelstrom_flags]
 
 
 def _binary(text: str) -> Path:
@@ -102,10 +103,10 @@ def _binary(text: str) -> Path:
     path, why = Path(text).resolve(), ""
     if not path.is_file():
         why = f"{text} {'is a folder' if path.is_dir() else 'does not exist'}"
-        near = path.glob("*") if path.is_dir() else Path().glob(f"*/{path.name}")
-        programs = (file for file in sorted(near) if file.is_file() and os.access(file, os.X_OK))
-        if found := next(programs, None) or shutil.which(text):
-            why += f"; did you mean --bin {os.path.relpath(found) if path.is_dir() else found}?"
+        files = path.glob("*") if path.is_dir() else Path().glob(f"*/{path.name}")
+        programs = (file for file in sorted(files) if file.is_file() and os.access(file, os.X_OK))
+        if match := next(programs, None) or shutil.which(text):
+            why += f"; did you mean --bin {os.path.relpath(match) if path.is_dir() else match}?"
         if " " in text:  # nodes run in another folder, so a script needs whole paths
             words = " ".join(str(Path(word).resolve()) if Path(word).is_file() else word
                              for word in text.split())  # fmt: skip
@@ -124,16 +125,16 @@ def _binary(text: str) -> Path:
     return path
 
 
-def _verify(given: argparse.Namespace) -> None:
+def _verify(args: argparse.Namespace) -> None:
     """Refuses options that need --simulate, and empty lists of what the nemesis may choose from."""
-    simulated = [name for name in given.nemesis if name in ONLY_SIMULATED]
-    if simulated and not given.simulate:
-        parser().error(f"--nemesis {','.join(simulated)} needs --simulate")
-    if given.constants and not given.simulate:
+    faults = [name for name in args.nemesis if name in ONLY_SIMULATED]
+    if faults and not args.simulate:
+        parser().error(f"--nemesis {','.join(faults)} needs --simulate")
+    if args.constants and not args.simulate:
         parser().error("--constants needs --simulate")
-    for name, known in ("partition_kinds", KINDS), ("kill_targets", TARGETS):
-        if not getattr(given, name):
-            parser().error(f"--{name.replace('_', '-')} needs at least one of {', '.join(known)}")
+    for name, choices in ("partition_kinds", KINDS), ("kill_targets", TARGETS):
+        if not getattr(args, name):
+            parser().error(f"--{name.replace('_', '-')} needs at least one of {', '.join(choices)}")
 
 
 def _describe_workload(words: Sequence[str]) -> None:
@@ -141,18 +142,18 @@ def _describe_workload(words: Sequence[str]) -> None:
     p = Parser(add_help=False, allow_abbrev=False)
     p.add_argument("-w", "--workload", nargs="?")
     p.add_argument("-h", "--help", action="store_true")
-    given, _ = p.parse_known_args(words)
-    if given.help and given.workload in WORKLOADS:
-        print(description(given.workload))
-        print(f"Example: ./maelstrom test -w {given.workload} --bin FILE --time-limit 10 --rate 10")
+    args, _ = p.parse_known_args(words)
+    if args.help and args.workload in WORKLOADS:
+        print(description(args.workload))
+        print(f"Example: ./maelstrom test -w {args.workload} --bin FILE --time-limit 10 --rate 10")
         print("Options: ./maelstrom test --help")
         sys.exit(0)
 
 
-def _concurrency(given: argparse.Namespace, node_count: int) -> int:
+def _concurrency(args: argparse.Namespace, node_count: int) -> int:
     """Returns the number of clients. Some workloads need a multiple of the number of nodes."""
-    each = WORKLOADS[given.workload].threads_per_node
-    text = given.concurrency or f"{each}n"
+    per_node = WORKLOADS[args.workload].threads_per_node
+    text = args.concurrency or f"{per_node}n"
     match = re.fullmatch(r"0*([1-9][0-9]*)(n?)", text)
     clients = int(match[1][:LONG]) * (node_count if match[2] else 1) if match else 0
     if not 1 <= clients <= MOST_CLIENTS:
@@ -160,10 +161,11 @@ def _concurrency(given: argparse.Namespace, node_count: int) -> int:
             "argument --concurrency: must be a whole number, and may end in n (a number for each "
             f"node), for example 10 or 4n, and make 1 to {MOST_CLIENTS:,} clients, not {text!r}"
         )
-    if each > 1 and clients % (each * node_count):
+    if per_node > 1 and clients % (per_node * node_count):
         parser().error(
-            f"--concurrency {text} makes {clients} clients, but {given.workload} needs a multiple "
-            f"of {each * node_count}, {each} for each node: {each}n, {2 * each}n, ..."
+            f"--concurrency {text} makes {clients} clients, but {args.workload} needs a multiple "
+            f"of {per_node * node_count}, {per_node} for each node: "
+            f"{per_node}n, {2 * per_node}n, ..."
         )
     return clients
 

@@ -100,27 +100,28 @@ class Progress:
 
     def __init__(self, record: Record) -> None:
         self._record = record
-        self._read = 0  # number of events that have been read
-        self._begun: dict[int | str, Op] = {}  # invocations of the operations in progress
-        self._ended: Counter[str] = Counter()  # completed operations by type
-        self._recent: deque[int] = deque(maxlen=RECENT)  # latencies in ns
+        self._events_read = 0  # number of events that have been read
+        self._invocations: dict[int | str, Op] = {}  # invocations of the operations in progress
+        self._completions: Counter[str] = Counter()  # completed operations by type
+        self._latencies: deque[int] = deque(maxlen=RECENT)  # latencies in ns
 
     def line(self, now: int, faults: str) -> str:
         """Returns the line; `now` is in ns since the start."""
-        events = self._record.history[self._read :]
-        self._read += len(events)
-        for op, begun in paired(events, self._begun):
-            self._ended[op.type] += 1
+        events = self._record.history[self._events_read :]
+        self._events_read += len(events)
+        for op, invocation in paired(events, self._invocations):
+            self._completions[op.type] += 1
             if op.type == "ok":
-                self._recent.append(op.time - begun.time)
-        seconds, done = now / SECOND, self._ended.total()
-        parts = [f"{seconds:.0f} of {self._record.options.time_limit:g} s", f"{done:,} operations"]
-        if done and seconds:
-            parts += [f"{self._ended['ok'] / done:.0%} ok", f"{done / seconds:,.1f}/s"]
-        if self._recent:
-            parts.append(f"{milliseconds(median_low(self._recent))} ms")
-        if found := leader(self._record.states):
-            parts.append(f"{found[0]} leads term {found[1]}")
+                self._latencies.append(op.time - invocation.time)
+        seconds, total = now / SECOND, self._completions.total()
+        parts = [f"{seconds:.0f} of {self._record.options.time_limit:g} s", f"{total:,} operations"]
+        if total and seconds:
+            parts += [f"{self._completions['ok'] / total:.0%} ok", f"{total / seconds:,.1f}/s"]
+        if self._latencies:
+            parts.append(f"{milliseconds(median_low(self._latencies))} ms")
+        if leadership := leader(self._record.states):
+            node_id, term = leadership
+            parts.append(f"{node_id} leads term {term}")
         elif self._record.states:  # nodes that never report roles may have no leader at all
             parts.append("no leader heard")
         return ", ".join([*parts, faults] if faults else parts)

@@ -44,7 +44,7 @@ class Nodes(Protocol):
 class Nemesis:
     """The settings of the faults, and those that are active.
 
-    `note(f, value)` records each step: first what is asked for, then what has come of it.
+    `note(f, value)` records each step: first the request, then its result.
     """
 
     cluster: Nodes
@@ -74,18 +74,18 @@ class Nemesis:
     @property
     def shown(self) -> str:
         """Describes the active faults: "partition: majority, loss: 0.03"; "" for none."""
-        return ", ".join(f"{name}: {shown}" for name, shown in self.active.items())
+        return ", ".join(f"{name}: {label}" for name, label in self.active.items())
 
-    def begin(self, name: str, shown: str, asked: Any, done: Any) -> None:
+    def begin(self, name: str, label: str, request: Any, result: Any) -> None:
         """Records that a fault has begun."""
-        self.active[name] = shown
-        self.note(f"start-{name}", asked)
-        self.note(f"start-{name}", done)
+        self.active[name] = label
+        self.note(f"start-{name}", request)
+        self.note(f"start-{name}", result)
 
-    def end(self, name: str, done: Any = HEALED) -> None:
+    def end(self, name: str, result: Any = HEALED) -> None:
         """Records that a fault has ended."""
         self.note(f"stop-{name}", None)
-        self.note(f"stop-{name}", done)
+        self.note(f"stop-{name}", result)
 
 
 @asynccontextmanager
@@ -97,8 +97,8 @@ async def partition(nemesis: Nemesis) -> AsyncIterator[None]:
     kind = nemesis.random.choice(kinds or [*nemesis.kinds])
     cut = grudge(kind, nodes, nemesis.random)
     network.cuts["partition"] = cut
-    isolated = [Keyword("isolated"), {node: frozenset(cut[node]) for node in cut}]
-    nemesis.begin("partition", kind, Keyword(kind), isolated)
+    result = [Keyword("isolated"), {node: frozenset(cut[node]) for node in cut}]
+    nemesis.begin("partition", kind, Keyword(kind), result)
     yield
     del network.cuts["partition"]
     nemesis.end("partition")
@@ -107,11 +107,11 @@ async def partition(nemesis: Nemesis) -> AsyncIterator[None]:
 @asynccontextmanager
 async def at_random(name: str, nemesis: Nemesis) -> AsyncIterator[None]:
     """Loses messages between nodes, or sends copies of them, each with a chance."""
-    chance, active = nemesis.chances[name], nemesis.cluster.network.chances
-    active[name] = chance
+    chance, chances = nemesis.chances[name], nemesis.cluster.network.chances
+    chances[name] = chance
     nemesis.begin(name, f"{chance:g}", chance, chance)
     yield
-    del active[name]
+    del chances[name]
     nemesis.end(name)
 
 
@@ -120,13 +120,13 @@ async def kill(nemesis: Nemesis) -> AsyncIterator[None]:
     """Kills random nodes, as many as a random target says, and starts them again."""
     cluster, target = nemesis.cluster, nemesis.random.choice([*nemesis.targets])
     count = target_size(target, len(cluster.node_ids))
-    killed = sorted(nemesis.random.sample(cluster.node_ids, count))
-    await asyncio.gather(*map(cluster.kill, killed))
-    done = dict.fromkeys(killed, Keyword("killed"))
-    nemesis.begin("kill", " ".join([target, *killed]), Keyword(target), done)
+    victims = sorted(nemesis.random.sample(cluster.node_ids, count))
+    await asyncio.gather(*map(cluster.kill, victims))
+    result = dict.fromkeys(victims, Keyword("killed"))
+    nemesis.begin("kill", " ".join([target, *victims]), Keyword(target), result)
     yield
-    nemesis.end("kill", dict.fromkeys(killed, Keyword("started")))
-    await asyncio.gather(*map(cluster.restart, killed))
+    nemesis.end("kill", dict.fromkeys(victims, Keyword("started")))
+    await asyncio.gather(*map(cluster.restart, victims))
 
 
 @asynccontextmanager
@@ -134,14 +134,14 @@ async def pause(nemesis: Nemesis) -> AsyncIterator[None]:
     """Pauses one node, or a random number of nodes."""
     cluster, rng = nemesis.cluster, nemesis.random
     count = rng.choice([1, rng.randint(1, len(cluster.node_ids))])
-    drawn = sorted(rng.sample(cluster.node_ids, count))
-    paused = [node_id for node_id in drawn if cluster.pause(node_id)]
-    done = dict.fromkeys(paused, Keyword("paused"))
-    nemesis.begin("pause", " ".join(paused), None, done)
+    candidates = sorted(rng.sample(cluster.node_ids, count))
+    victims = [node_id for node_id in candidates if cluster.pause(node_id)]
+    result = dict.fromkeys(victims, Keyword("paused"))
+    nemesis.begin("pause", " ".join(victims), None, result)
     yield
-    for node_id in paused:
+    for node_id in victims:
         cluster.resume(node_id)
-    nemesis.end("pause", dict.fromkeys(paused, Keyword("resumed")))
+    nemesis.end("pause", dict.fromkeys(victims, Keyword("resumed")))
 
 
 @asynccontextmanager

@@ -133,8 +133,8 @@ class Network:
             is_faulty = src in self._inboxes and self.services.isdisjoint((src, dest))
             if is_faulty and self._draw(message) < self.chances.get("duplicate", 0):
                 copy = json.loads(json.dumps(message))  # a receiver may change its message
-                later = LATER * self._draw(message)
-                asyncio.get_running_loop().call_later(later, self._queue, copy)
+                delay = LATER * self._draw(message)
+                asyncio.get_running_loop().call_later(delay, self._queue, copy)
             if is_faulty and self._draw(message) < self.chances.get("loss", 0):
                 self._watch("loss", message)
                 return id
@@ -147,10 +147,10 @@ class Network:
         So a test without some of its operations goes as before in all else.
         """
         link, moment = f"{message['src']} {message['dest']}", int(now() * 1000)
-        last, drawn = self._last.get(link, (0, 0))
-        drawn = drawn + 1 if last == moment else 0
-        self._last[link] = moment, drawn
-        return chance(self._seed, link, moment, drawn)
+        last_moment, draws = self._last.get(link, (0, 0))
+        draws = draws + 1 if last_moment == moment else 0
+        self._last[link] = moment, draws
+        return chance(self._seed, link, moment, draws)
 
     def _distance(self, message: Message) -> float:
         """Returns the factor of the latency between two servers, the same in both directions."""

@@ -39,9 +39,9 @@ MOST_CLIENTS = 10_000
 FEW = 20  # operations that a run prints without --verbose
 
 
-def option(*short: str, group: str = "", **how: Any) -> Any:
+def option(*short: str, group: str = "", **keywords: Any) -> Any:
     """Declares an option, as for `add_argument`. `group` is the heading above it in the help."""
-    return field(metadata={"short": short, "group": group, "how": how})
+    return field(metadata={"short": short, "group": group, "keywords": keywords})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -197,47 +197,47 @@ def parser() -> Parser:
     )
     group = p.add_argument_group()
     for name in Options.__annotations__:  # `fields` would begin with those of Settings
-        if declared := Options.__dataclass_fields__[name].metadata:
-            if declared["group"]:
-                group = p.add_argument_group(declared["group"])
-            long = f"--{name.replace('_', '-')}"
-            group.add_argument(*declared["short"], long, **declared["how"])
+        if metadata := Options.__dataclass_fields__[name].metadata:
+            if metadata["group"]:
+                group = p.add_argument_group(metadata["group"])
+            flag = f"--{name.replace('_', '-')}"
+            group.add_argument(*metadata["short"], flag, **metadata["keywords"])
     return p
 
 
 def only_here() -> set[str]:
     """Returns the options that the real Maelstrom does not have."""
-    marked = [action for action in parser()._actions if str(action.help).startswith("*")]
-    return {name for action in marked for name in action.option_strings}
+    actions = [action for action in parser()._actions if str(action.help).startswith("*")]
+    return {name for action in actions for name in action.option_strings}
 
 
-def numbered(opts: Options, number: int) -> Options:
+def numbered(options: Options, number: int) -> Options:
     """Returns the options of the test with this number, from 0: each test has the next seed.
 
-    Its command repeats this test alone: of an option that is given twice, the last one counts.
+    The new command repeats only this test: if an option is given twice, the last one counts.
     """
     if not number:
-        return opts
-    split = opts.command.index("--") if "--" in opts.command else len(opts.command)
-    alone = ("--seed", str(opts.seed + number), "--test-count", "1")
-    command = (*opts.command[:split], *alone, *opts.command[split:])
-    return replace(opts, seed=opts.seed + number, command=command)
+        return options
+    split = options.command.index("--") if "--" in options.command else len(options.command)
+    overrides = ("--seed", str(options.seed + number), "--test-count", "1")
+    command = (*options.command[:split], *overrides, *options.command[split:])
+    return replace(options, seed=options.seed + number, command=command)
 
 
-def words(opts: Options) -> list[str]:
+def words(options: Options) -> list[str]:
     """Returns the shortest arguments of `./maelstrom test` that mean these options."""
-    path = os.path.relpath(opts.bin)
-    given = {**vars(opts), "bin": opts.bin if path.startswith("..") else path}
-    del given["node_count" if len(opts.nodes) == opts.node_count else "nodes"]
-    found = []
+    path = os.path.relpath(options.bin)
+    values = {**vars(options), "bin": options.bin if path.startswith("..") else path}
+    del values["node_count" if len(options.nodes) == options.node_count else "nodes"]
+    argv = []
     for action in parser()._actions:
-        value = given.get(action.dest)
+        value = values.get(action.dest)
         if value not in (None, action.default):
-            found.append(action.option_strings[0])
+            argv.append(action.option_strings[0])
             if isinstance(value, dict):
                 value = [f"{name}={json.dumps(number)}" for name, number in value.items()]
             if isinstance(value, list | tuple):
                 value = (" , " if action.type is models else ",").join(value)
             if value is not True:
-                found.append(f"{value:g}" if isinstance(value, float) else str(value))
-    return [*found, "--", *opts.args] if opts.args else found
+                argv.append(f"{value:g}" if isinstance(value, float) else str(value))
+    return [*argv, "--", *options.args] if options.args else argv

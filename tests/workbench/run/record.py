@@ -1,4 +1,4 @@
-"""The record of a run: its test writes it while it goes, and all others read it, then or later."""
+"""The record of a run: the test fills it, and other modules read it during or after the run."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ class Pipes:
     def of(cls, deaf_since: int | None, rest: bytes, is_closed: bool) -> Pipes:
         """A line without its end does not count if it is the beginning of a message."""
         size = len(rest) if rest.count(b"{") <= rest.count(b"}") else 0
-        said = shorten(rest.decode(errors="replace"), LONG) if size else ""
-        return cls(deaf_since, size, said, is_closed)
+        excerpt = shorten(rest.decode(errors="replace"), LONG) if size else ""
+        return cls(deaf_since, size, excerpt, is_closed)
 
 
 @dataclass(frozen=True)
@@ -62,7 +62,7 @@ class Unanswered:
 
 @dataclass
 class Facts:
-    """What no other file of a run holds: facts.json has it, and the options."""
+    """The data of a run that no other file holds. facts.json stores it with the options."""
 
     unanswered: list[Unanswered] = field(default_factory=list)  # the first ones
     live: dict[str, Finding] = field(default_factory=dict)  # found live, by topic
@@ -101,10 +101,10 @@ class Index(Generic[Value]):
 
     def __get__(self, record: Record, _: type[Record]) -> Value:
         state = len(record.history), record.journal.count
-        known = record.indexes.get(self)
-        if not known or known[0] != state:
-            known = record.indexes[self] = state, self._compute(record)
-        value: Value = known[1]
+        entry = record.indexes.get(self)
+        if not entry or entry[0] != state:
+            entry = record.indexes[self] = state, self._compute(record)
+        value: Value = entry[1]
         return value
 
 
@@ -119,9 +119,9 @@ class Record:
     facts: Facts = field(default_factory=Facts)  # facts.json
     results: Results = field(default_factory=dict)  # results.edn
     faulty: dict[str, str] = field(default_factory=dict)  # files that cannot be read, and why
-    # What is known only until the bench ends
+    # Kept in memory only, and in no file
     steps: list[Step] = field(default_factory=list)  # the operations before the last ones
-    states: dict[str, State] = field(default_factory=dict)  # by node: the last that it has told
+    states: dict[str, State] = field(default_factory=dict)  # by node: its last reported state
     indexes: dict[Index[Any], tuple[Any, Any]] = field(default_factory=dict, init=False)
 
     @classmethod
@@ -139,12 +139,12 @@ class Record:
                 return default
 
         nothing: Any = None
-        options, known = part(FACTS, lambda: _facts(folder), (nothing, Facts()))
+        options, facts = part(FACTS, lambda: _facts(folder), (nothing, Facts()))
         path = folder / "results.edn"
         results = part(path.name, lambda: edn.loads(path.read_text("utf-8")), nothing)
         return cls(
             options, folder, part("history.edn", lambda: history.read(folder), []),
-            part(journal.NAME, lambda: journal.read(folder), Journal()), known,
+            part(journal.NAME, lambda: journal.read(folder), Journal()), facts,
             results if isinstance(results, dict) else {}, faulty=faulty,
         )  # fmt: skip
 
@@ -164,16 +164,17 @@ class Record:
             store.write(self.folder / name, text)
         self.write_results()
 
-    def write_results(self, found: Sequence[Finding] = ()) -> None:
+    def write_results(self, findings: Sequence[Finding] = ()) -> None:
         """Writes results.edn: the findings, the results, and the command as a comment."""
         command = self.options.command or (program(), "test", *words(self.options))
         comment = f"{store.COMMAND}{shlex.join(command)}".replace("\n", " ")
         # The verdict stays the last entry: `serve` reads no more of a long file.
-        findings = {Keyword("findings"): [one.to_edn() for one in found]} if found else {}
-        text = f"{comment}\n{edn.pretty(findings | self.results)}\n"
+        forms = [finding.to_edn() for finding in findings]
+        entry = {Keyword("findings"): forms} if forms else {}
+        text = f"{comment}\n{edn.pretty(entry | self.results)}\n"
         store.write(self.folder / "results.edn", text)
 
-    # What others ask
+    # Queries
 
     @property
     def workload(self) -> type[Workload]:
@@ -253,16 +254,16 @@ class Record:
 
     @Index
     def _sent(self) -> dict[str, list[Sent]]:
-        sent: dict[str, list[Sent]] = defaultdict(list)
+        by_sender: dict[str, list[Sent]] = defaultdict(list)
         for message in self.messages:
-            sent[message.src].append(message)
-        return sent
+            by_sender[message.src].append(message)
+        return by_sender
 
     def sent_by(self, name: str, start: float, end: float) -> list[Sent]:
-        """Returns what a node, service or client sent in this time, with its ends."""
-        sent = self._sent.get(name, [])
-        first = bisect_left(sent, start, key=lambda message: message.sent)
-        return sent[first : bisect_right(sent, end, key=lambda message: message.sent)]
+        """Returns the messages of a node, service or client from `start` to `end`, inclusive."""
+        messages = self._sent.get(name, [])
+        first = bisect_left(messages, start, key=lambda message: message.sent)
+        return messages[first : bisect_right(messages, end, key=lambda message: message.sent)]
 
     @Index
     def operations(self) -> dict[int, Pair]:
@@ -272,9 +273,9 @@ class Record:
 
     def last_call_of(self, end: Op) -> Call | None:
         """Returns the last request of an operation, from its completion."""
-        _, begun = self.operations[end.index]
-        sent = self.sent_by(self.client_of(end), begun.time, end.time)
-        calls = [self.calls[message.id] for message in sent if message.id in self.calls]
+        _, invocation = self.operations[end.index]
+        messages = self.sent_by(self.client_of(end), invocation.time, end.time)
+        calls = [self.calls[message.id] for message in messages if message.id in self.calls]
         return calls[-1] if calls else None
 
     @Index
@@ -282,23 +283,24 @@ class Record:
         """The requests that got no reply in time, if all messages until then were kept."""
         start, end = self.gap
         return [
-            (late, call) for late in self.facts.unanswered if (call := self.calls.get(late.id))
-            and (late.time < start or call.request.sent >= end)
-        ]  # fmt: skip
+            (timeout, call)
+            for timeout in self.facts.unanswered
+            if (call := self.calls.get(timeout.id))
+            and (timeout.time < start or call.request.sent >= end)
+        ]
 
 
 def _facts(folder: Path) -> tuple[Options, Facts]:
     """Reads facts.json. Raises OSError or ValueError if it is missing or faulty."""
     form: dict[str, Any] = json.loads((folder / FACTS).read_text("utf-8"))
     try:
-        given = form.pop("options")
-        del given["assumptions"]
-        form["live"] = {one["topic"]: Finding(**one) for one in form["live"]}
-        form["judged"] = [Finding(**one) for one in form["judged"]]
-        form["unanswered"] = [
-            Unanswered(**one | {"pipes": {name: Pipes(**it) for name, it in one["pipes"].items()}})
-            for one in form["unanswered"]
-        ]
-        return Options(**given | {"bin": Path(given["bin"])}), Facts(**form)
+        options = form.pop("options")
+        del options["assumptions"]
+        form["live"] = {finding["topic"]: Finding(**finding) for finding in form["live"]}
+        form["judged"] = [Finding(**finding) for finding in form["judged"]]
+        for request in form["unanswered"]:
+            request["pipes"] = {name: Pipes(**pipes) for name, pipes in request["pipes"].items()}
+        form["unanswered"] = [Unanswered(**request) for request in form["unanswered"]]
+        return Options(**options | {"bin": Path(options["bin"])}), Facts(**form)
     except (AttributeError, KeyError, TypeError) as error:  # the fields have changed
         raise ValueError(f"another version has written it ({error})") from error

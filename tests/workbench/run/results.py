@@ -27,12 +27,12 @@ def judge_run(record: Record) -> Verdict:
     is_complete = not facts.early  # also if only the analysis is interrupted
     try:
         with interruptible():
-            found = judge_history(options.workload, record.history, options, not is_complete)
+            verdict = judge_history(options.workload, record.history, options, not is_complete)
     except Interrupted as signal:
         facts.cut_short = f"cut short by {signal} during the analysis, so nothing was judged"
-        found = Verdict.of(None, {})
-    if options.strict and found.warnings and not facts.broken:
-        facts.broken = found.warnings[0]
+        verdict = Verdict.of(None, {})
+    if options.strict and verdict.warnings and not facts.broken:
+        facts.broken = verdict.warnings[0]
     problems = [text for text in (facts.broken, facts.crash and ABORTED + facts.crash) if text]
     parts: Results = {
         Keyword("timeline"): {VALID: True},
@@ -41,25 +41,25 @@ def judge_run(record: Record) -> Verdict:
         Keyword("stats"): stats(events, record.workload.spared),
         Keyword("availability"): availability(events, options.availability),
         Keyword("net"): net(record),
-        Keyword("workload"): found.results,
+        Keyword("workload"): verdict.results,
     }
-    ended = [op for op in events if op.type != "invoke"]
-    answered = [op for op in ended if op.type != "info" and op.error != NET_TIMEOUT]
-    if options.is_small and (answered or not ended):  # right nodes may refuse what is asked here
+    completions = [op for op in events if op.type != "invoke"]
+    answers = [op for op in completions if op.type != "info" and op.error != NET_TIMEOUT]
+    if options.is_small and (answers or not completions):  # correct nodes may refuse them all
         parts[Keyword("stats")][VALID] = True
-        if found.valid is None and not any(op.type == "ok" for op in answered):
+        if verdict.valid is None and not any(op.type == "ok" for op in answers):
             parts[Keyword("workload")][VALID] = True  # nothing was judged
     if facts.cut_short:  # enough operations might have been ok in a complete run
         for name in (Keyword("stats"), Keyword("availability")):
             if parts[name][VALID] is False:
                 parts[name][VALID] = UNKNOWN
         why = f"The run was {facts.cut_short}"
-        cut = {"valid?": UNKNOWN, "why": why, "history-complete?": is_complete}
-        parts[Keyword("cut-short")] = keyed(cut)
+        entries = {"valid?": UNKNOWN, "why": why, "history-complete?": is_complete}
+        parts[Keyword("cut-short")] = keyed(entries)
     valid = merge(part[VALID] for part in parts.values())
     parts[VALID] = UNKNOWN if valid is None else valid
-    record.results, facts.judged = parts, found.findings
-    return Verdict(valid, parts, found.findings, found.files)
+    record.results, facts.judged = parts, verdict.findings
+    return Verdict(valid, parts, verdict.findings, verdict.files)
 
 
 def stats(events: Sequence[Op], spared: Collection[str] = ()) -> Results:
@@ -84,15 +84,15 @@ def _counts(events: Sequence[Op]) -> Results:
     }
 
 
-def availability(events: Sequence[Op], wanted: float | None) -> Results:
+def availability(events: Sequence[Op], minimum: float | None) -> Results:
     """Returns the fraction of operations that were ok. A cas that did not match was not ok.
 
     Maelstrom computes it as a 32-bit float, so 9 of 10 are a little less than 0.9.
     """
-    invoked = sum(op.type == "invoke" for op in events)
-    fraction = sum(op.type == "ok" for op in events) / invoked if invoked else 1.0
-    enough = wanted is None or _single(fraction) >= wanted
-    return {VALID: enough, Keyword("ok-fraction"): _shortest(fraction)}
+    invocations = sum(op.type == "invoke" for op in events)
+    fraction = sum(op.type == "ok" for op in events) / invocations if invocations else 1.0
+    is_enough = minimum is None or _single(fraction) >= minimum
+    return {VALID: is_enough, Keyword("ok-fraction"): _shortest(fraction)}
 
 
 def _single(number: float) -> float:
@@ -112,17 +112,17 @@ def net(record: Record) -> Results:
     servers, clients = Counter[str](), Counter[str]()
     for (event, *ends), times in record.journal.traffic.items():
         (clients if any(map(record.is_client, ends)) else servers)[event] += times
-    invoked = sum(op.type == "invoke" for op in record.history)
+    invocations = sum(op.type == "invoke" for op in record.history)
 
     def traffic(counts: Counter[str], per_op: bool = True) -> dict[Keyword, Any]:
-        found: dict[Keyword, Any] = {
+        entries: dict[Keyword, Any] = {
             Keyword("send-count"): counts["send"],
             Keyword("recv-count"): counts["recv"],
             Keyword("msg-count"): counts["send"],
         }
-        if per_op and invoked:
-            found[Keyword("msgs-per-op")] = _shortest(counts["send"] / invoked)
-        return found
+        if per_op and invocations:
+            entries[Keyword("msgs-per-op")] = _shortest(counts["send"] / invocations)
+        return entries
 
     return {
         Keyword("all"): traffic(servers + clients),

@@ -1,4 +1,4 @@
-"""The operations of a test that are given, and not drawn: --operations '[0.1 0 :write [0 3]]'.
+"""Operations that the user lists instead of random ones: --operations '[0.1 0 :write [0 3]]'.
 
 Each is written in EDN, as in history.edn: the time in seconds since the first operation may start,
 the number of the client, and f and value of the operation. Client 4 of 3 nodes asks the node 4 mod
@@ -36,14 +36,14 @@ def text(steps: Iterable[Step]) -> str:
 
 def steps(text: str) -> list[Step]:
     """Reads operations. Raises ValueError if the text has something else."""
-    found = []
+    operations = []
     for _, form in edn.numbered(text):
         match form:
             case [int() | float() as time, int() as client, Keyword(name=f), value] if (
                 0 <= time <= LATEST and client >= 0
             ):
-                found.append(Step(time, client, f, value))
+                operations.append(Step(time, client, f, value))
             case _:
                 shape = "[SECONDS CLIENT :f VALUE], for example [0.1 0 :write [0 3]]"
                 raise ValueError(f"each operation is {shape}, not {edn.dumps(form)}")
-    return found
+    return operations

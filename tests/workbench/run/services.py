@@ -58,8 +58,8 @@ def decide(
 
 def _change(entries: Entries, key: Hashable, value: Any) -> Entries:
     """Returns the entry that a write changes: none if the key has that value already."""
-    same = key in entries and identity(entries[key]) == identity(value)
-    return {} if same else {key: value}
+    is_same = key in entries and identity(entries[key]) == identity(value)
+    return {} if is_same else {key: value}
 
 
 class LinKV:
@@ -170,14 +170,14 @@ def reply_of(name: str, service: Service, message: Message) -> Message | None:
     return {"src": name, "dest": src, "body": reply}
 
 
-def connect(found: Mapping[str, Service], network: Network) -> None:
+def connect(services: Mapping[str, Service], network: Network) -> None:
     """Lets the services join the network, and answer there."""
 
     def receive(name: str, service: Service, message: Message) -> None:
         if reply := reply_of(name, service, message):
             network.send(reply)
 
-    for name, service in found.items():
+    for name, service in services.items():
         network.services.add(name)
         network.expect(name)
         network.start(name, partial(receive, name, service))

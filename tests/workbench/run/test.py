@@ -57,10 +57,11 @@ class Run:
         self._clients: dict[int, Client] = {}  # by thread; opened by its first operation
         self._stale: dict[int, str] = {}  # by thread: why its client must be replaced
         self._workers = [Worker(n, n) for n in range(self.options.concurrency)]
-        # The events of messages that are printed
-        self._printed = [way for way in ("send", "recv") if getattr(self.options, f"log_net_{way}")]
+        self._logged_events = [
+            event for event in ("send", "recv") if getattr(self.options, f"log_net_{event}")
+        ]
         self._busy: set[int] = set()  # threads of workers that do an operation
-        self._ended = asyncio.Event()  # set when an operation ends
+        self._op_ended = asyncio.Event()  # set when an operation ends
 
     def run(self) -> None:
         """Runs the test, and stops the nodes."""
@@ -97,7 +98,7 @@ class Run:
         )  # fmt: skip
         self.advice = Advice(self.network, self.record)
         self.cluster = Cluster(
-            self.record, self.network, self.advice, self.tasks, self.console, self._gave_up
+            self.record, self.network, self.advice, self.tasks, self.console, self._on_timeout
         )
         self.services = Services(dice(seed, "services"))
         connect(self.services, self.network)
@@ -116,23 +117,23 @@ class Run:
         """The whole test, in the order in which it happens."""
         await self.cluster.start()
         clients = [self._client(node_id) for node_id in self.options.node_ids]
-        await self.tasks.each(map(self._set_up, clients))
-        self._begun, self.record.facts.start = now(), self.time
-        end = self._begun + self.options.time_limit
-        given = schedule.steps(self.options.operations)
+        await self.tasks.run_all(map(self._set_up, clients))
+        self._start_time, self.record.facts.start = now(), self.time
+        end = self._start_time + self.options.time_limit
+        steps = schedule.steps(self.options.operations)
         faults = [self.tasks.start(self.nemesis.come_and_go(f, end)) for f in self.options.nemesis]
         self.tasks.start(self._report_progress(end))
         if self._beside:
             self.tasks.start(self._beside())
-        if given:
-            await self._follow([one for one in given if one.time < self.options.time_limit])
+        if steps:
+            await self._follow([step for step in steps if step.time < self.options.time_limit])
             await until(end)
         else:
             await self._operate(end)
         self.nemesis.over.set()
         await asyncio.gather(*faults)
-        if given:
-            await self._follow([one for one in given if one.time >= self.options.time_limit])
+        if steps:
+            await self._follow([step for step in steps if step.time >= self.options.time_limit])
         elif faults and self.options.rate:
             # In Maelstrom, a node that was killed may never be asked again, and so be right.
             self._begin(len(self._workers))
@@ -143,20 +144,20 @@ class Run:
             self.console.flush()
             await asyncio.sleep(self.options.recovery)
             self.services.seq_kv.is_slow = self.workload.last == "read"
-            await self.workload.finish([partial(self._perform, one) for one in self._workers])
+            await self.workload.finish([partial(self._perform, worker) for worker in self._workers])
 
     def _watch(self, event: str, message: Message) -> None:
         self.record.journal.log(event, message, self.time)
-        if event in self._printed:
+        if event in self._logged_events:
             self.console.info("net", f":{event} {shown(message)}")
 
     # Clients
 
     def _client(self, node_id: str) -> Client:
-        return Client(node_id, self.network, self.options.timeout, self._gave_up)
+        return Client(node_id, self.network, self.options.timeout, self._on_timeout)
 
     async def _set_up(self, client: Client) -> None:
-        """Tells a node what the workload wants it to know."""
+        """Sends a node the workload's first request, if there is one."""
         try:
             await self.workload.set_up(client, self.options.node_ids)
         except (NoReply, Refused, Malformed) as error:
@@ -172,10 +173,10 @@ class Run:
         third of the operations start together, one on each client if there are enough slots.
         """
         rng, slot, rate = dice(self.options.seed, "schedule"), now(), self.options.rate
-        alike = len(self._workers) // self.workload.threads_per_node
-        together = max(1, min(alike, int(rate * TOGETHER)))
+        groups = len(self._workers) // self.workload.threads_per_node
+        burst = max(1, min(groups, int(rate * TOGETHER)))
         while rate:
-            count = together if rng.random() < 0.5 / together else 1
+            count = burst if rng.random() < 0.5 / burst else 1
             slot = max(slot, now() - CATCH_UP)
             moment = slot + rng.random() * count / rate
             slot += count / rate
@@ -183,21 +184,21 @@ class Run:
                 break
             await until(moment)
             if len(self._busy) == len(self._workers):  # wait for one, but not beyond the end
-                timer = asyncio.get_running_loop().call_at(end, self._ended.set)
-                await self._one_ends()
+                timer = asyncio.get_running_loop().call_at(end, self._op_ended.set)
+                await self._wait_for_op()
                 timer.cancel()
             if now() < end:
                 self._begin(count)
         await until(end)
         await self._rest()
 
-    async def _follow(self, given: Sequence[Step]) -> None:
-        """Does these operations. Each client does its own one after the other."""
+    async def _follow(self, steps: Sequence[Step]) -> None:
+        """Does these operations. Each client does its share in order."""
 
         async def do(worker: Worker) -> None:
-            for step in given:
+            for step in steps:
                 if step.client % len(self._workers) == worker.thread:
-                    await until(self._begun + step.time)
+                    await until(self._start_time + step.time)
                     try:
                         if not self.workload.knows(step.f):
                             raise LookupError
@@ -206,12 +207,12 @@ class Run:
                         why = f"{self.options.workload} has no operation {schedule.text([step])}"
                         raise Aborted(f"--operations: {why}") from error
 
-        await self.tasks.each(map(do, self._workers))
+        await self.tasks.run_all(map(do, self._workers))
 
     async def _do(self, operation: Next) -> None:
         """Does an operation that can be repeated."""
         worker, f, value, _ = operation
-        self.record.steps.append(Step(now() - self._begun, worker.thread, f, value))
+        self.record.steps.append(Step(now() - self._start_time, worker.thread, f, value))
         await self._perform(*operation)
 
     def _begin(self, count: int) -> None:
@@ -225,11 +226,11 @@ class Run:
     async def _rest(self) -> None:
         """Waits until all operations have ended."""
         while self._busy:
-            await self._one_ends()
+            await self._wait_for_op()
 
-    async def _one_ends(self) -> None:
-        self._ended.clear()
-        await self._ended.wait()
+    async def _wait_for_op(self) -> None:
+        self._op_ended.clear()
+        await self._op_ended.wait()
 
     async def _perform(
         self, worker: Worker, f: str, value: Any = None, extras: Extras | None = None
@@ -238,22 +239,22 @@ class Run:
         process, client = worker.process, self._client_of(worker)
         self._note(process, "invoke", f, value, extras=extras)
         try:
-            done = await getattr(self.workload, f)(client, value)
+            result = await getattr(self.workload, f)(client, value)
         except (NoReply, Refused, Malformed, Crashed) as error:
-            found = completion(error, f in self.workload.reads, self.workload.catches)
-            if found.problem:
-                self.advice.malformed(client, f, value, found.problem)
-            op = self._note(process, found.type, f, value, found.error, extras)
-            if found.type == "info":  # it may still take effect, so a new process continues
+            outcome = completion(error, f in self.workload.reads, self.workload.catches)
+            if outcome.problem:
+                self.advice.malformed(client, f, value, outcome.problem)
+            op = self._note(process, outcome.type, f, value, outcome.error, extras)
+            if outcome.type == "info":  # it may still take effect, so a new process continues
                 worker.process += len(self._workers)
                 if not self.workload.is_reusable:
-                    late = isinstance(error, NoReply)
-                    why = "its time-out" if late else "its operation had ended unknown"
+                    is_timeout = isinstance(error, NoReply)
+                    why = "its time-out" if is_timeout else "its operation had ended unknown"
                     self._stale[worker.thread] = why
         else:
-            op = self._note(process, "ok", f, done, extras=extras)
+            op = self._note(process, "ok", f, result, extras=extras)
         self._busy.discard(worker.thread)
-        self._ended.set()
+        self._op_ended.set()
         return op
 
     def _client_of(self, worker: Worker) -> Client:
@@ -265,15 +266,15 @@ class Run:
             self._clients[thread] = self._client(self.options.node_of(worker.process))
         return self._clients[thread]
 
-    def _gave_up(self, client: Client) -> None:
+    def _on_timeout(self, client: Client) -> None:
         """Records the circumstances of a request that gets no reply.
 
         A node that starts again has lost the requests that it had before.
         """
         is_lost = client.node_id in self.cluster.starting and client.request["type"] != "init"
-        late = self.record.facts.unanswered
-        if not is_lost and len(late) < MOST_UNANSWERED:
-            late.append(Unanswered(self.time, client.request_id, self.cluster.pipes()))
+        timeouts = self.record.facts.unanswered
+        if not is_lost and len(timeouts) < MOST_UNANSWERED:
+            timeouts.append(Unanswered(self.time, client.request_id, self.cluster.pipes()))
 
     def _note(
         self, process: int | str, type: str, f: str, value: Any, error: Any = None,

@@ -44,22 +44,23 @@ WELL = "exit status 0 (but a node must run until it is killed; with node.py: cal
 
 
 class Advice:
-    """Reads what nodes print, and finds the words for what is wrong with it.
+    """Parses the nodes' output, and describes its faults.
 
-    With --strict, what the real Maelstrom lets pass breaks the run.
+    With --strict, even faults that the real Maelstrom tolerates break the run.
     """
 
     def __init__(self, network: Network, record: Record) -> None:
         self.paused: set[str] = set()  # nodes that have been paused
         self._network, self._is_strict = network, record.options.strict
-        self._found = record.facts.live
+        self._findings = record.facts.live
 
     def remark(self, node_id: str, topic: str, text: str, severity: str = "warning") -> None:
         """Keeps the first remark on a topic, and counts the others."""
         if severity == "warning" and self._is_strict:
             raise Broken(text, node_id)
-        known = self._found.get(topic) or Finding(text, severity=severity, topic=topic, count=0)
-        self._found[topic] = replace(known, count=known.count + 1)
+        finding = self._findings.get(topic)
+        finding = finding or Finding(text, severity=severity, topic=topic, count=0)
+        self._findings[topic] = replace(finding, count=finding.count + 1)
 
     # Messages
 
@@ -132,10 +133,11 @@ class Advice:
         network = self._network
         if not isinstance(message, dict):
             return "it must be a JSON object"
-        if missing := [key for key in ("src", "dest", "body") if key not in message]:
-            why = f"it lacks {' and '.join(map(shown, missing))}{renamed(missing, message)}"
-            belong = '"type" and "in_reply_to" belong in its body'
-            return f"{why}; {belong}" if "type" in message else why
+        if missing_keys := [key for key in ("src", "dest", "body") if key not in message]:
+            names = " and ".join(map(shown, missing_keys))
+            why = f"it lacks {names}{renamed(missing_keys, message)}"
+            hint = '"type" and "in_reply_to" belong in its body'
+            return f"{why}; {hint}" if "type" in message else why
         src, dest, id = message["src"], message["dest"], message.get("id", 0)
         if not isinstance(src, str):
             return f"src must be a string, not {shown(src)}"
@@ -143,8 +145,8 @@ class Advice:
             return f"dest must be a string, not {shown(dest)}"
         if not isinstance(message["body"], dict):
             return f"body must be an object, not {shown(message['body'])}"
-        if extra := sorted(message.keys() - FIELDS):
-            names = f"field{'s' * (len(extra) > 1)} {', '.join(map(shown, extra))}"
+        if extra_keys := sorted(message.keys() - FIELDS):
+            names = f"field{'s' * (len(extra_keys) > 1)} {', '.join(map(shown, extra_keys))}"
             return f"remove the {names} from the message, beside its body"
         if type(id) is not int:
             return f"id must be an integer, not {shown(id)}"
@@ -162,10 +164,11 @@ class Advice:
 
     def malformed(self, client: Client, f: str, value: Any, problem: str) -> None:
         """Warns of a reply that breaks the rules of its workload."""
-        asked = f if value is None else f"{f} {edn.dumps(value)}"
+        operation = f if value is None else f"{f} {edn.dumps(value)}"
         self.remark(
             client.node_id, f"malformed {f}",
-            f"{client.node_id} sent a malformed reply to {asked}: {problem}: {shown(client.reply)}",
+            f"{client.node_id} sent a malformed reply to {operation}: {problem}: "
+            f"{shown(client.reply)}",
         )  # fmt: skip
 
 
@@ -194,43 +197,44 @@ def ended(node_id: str, status: int, last_words: Sequence[str], binary: str) -> 
     how = f"exit status {status}" if status >= 0 else names.get(-status, f"signal {-status}")
     how = WELL if status == 0 else how
     lines = [shorten(line, LONG) for line in last_words[-LAST_LINES:]]
-    said = " and no line on stderr"
+    stderr = " and no line on stderr"
     if failure := next(reversed([*tracebacks.failures(last_words)]), None):
-        said = f"; its last error on stderr:\n    {shorten(failure.error, LONG)}"
-        said += f"\n    at {failure.place}" if failure.place else ""
+        stderr = f"; its last error on stderr:\n    {shorten(failure.error, LONG)}"
+        stderr += f"\n    at {failure.place}" if failure.place else ""
     elif last_words:
-        said = "; its last lines on stderr:" + "".join(f"\n    {line}" for line in lines)
-    wrong = _crlf(binary) if status == NOT_FOUND else ""
-    wrong = wrong or _elsewhere(lines, Path(binary).parent)
+        stderr = "; its last lines on stderr:" + "".join(f"\n    {line}" for line in lines)
+    hint = _crlf(binary) if status == NOT_FOUND else ""
+    hint = hint or _elsewhere(lines, Path(binary).parent)
     if any(line.endswith("No module named 'node'") for line in lines):
         library = Path(node.__file__).resolve()
-        wrong = (
+        hint = (
             "it needs node.py beside it, as a copy or a link: "
             f"{shlex.join(['ln', '-s', str(library), str(Path(binary).parent)])}\n"
             f"or set PYTHONPATH={shlex.quote(str(library.parent))}"
         )
     if any(line.endswith("bufio.Scanner: token too long") for line in lines):
-        wrong = (
+        hint = (
             "it got a line of more than 64 KB, the most that Go's Scanner reads, also in "
             "Maelstrom's library; let nodes send less in a message"
         )
-    return f"{node_id} ended by itself with {how}{said}" + (f"\n{binary}: {wrong}" if wrong else "")
+    text = f"{node_id} ended by itself with {how}{stderr}"
+    return f"{text}\n{binary}: {hint}" if hint else text
 
 
-def _elsewhere(lines: Sequence[str], beside: Path) -> str:
+def _elsewhere(lines: Sequence[str], program_dir: Path) -> str:
     """Says that a file which a node did not find is where the user is, or beside the program.
 
     Returns "" if the lines name no such file. They may also name the user's code, as main.go:12.
     """
-    here = tempfile.gettempdir()
+    temp_dir = tempfile.gettempdir()
     for word in re.split(r"[\s'\"`()]+|:(?!\d)", "\n".join(lines)):
-        name = word.removeprefix(f"{here}/")  # some runtimes complete the path
+        name = word.removeprefix(f"{temp_dir}/")  # some runtimes complete the path
         is_path = re.search(r"[./]\w", name) and not name.startswith("/")
-        for folder in (beside, Path.cwd()) if is_path else ():
-            if os.path.exists(folder / name) and not os.path.exists(f"{here}/{name}"):
+        for folder in (program_dir, Path.cwd()) if is_path else ():
+            if os.path.exists(folder / name) and not os.path.exists(f"{temp_dir}/{name}"):
                 return (
-                    f"{name} is in {folder}, but nodes run in {here}, as in the real Maelstrom; "
-                    f"write whole paths, or first cd {shlex.quote(str(folder))}"
+                    f"{name} is in {folder}, but nodes run in {temp_dir}, as in the real "
+                    f"Maelstrom; write whole paths, or first cd {shlex.quote(str(folder))}"
                 )
     return ""
 
@@ -255,8 +259,8 @@ def not_runnable(binary: str, error: OSError) -> str:
 def _crlf(binary: str) -> str:
     """Says that a script has the line ends of Windows; "" if it has not."""
     with suppress(OSError), open(binary, "rb") as file:
-        first = file.readline(LONG)
-        if first.startswith(b"#!") and first.endswith(b"\r\n"):
+        first_line = file.readline(LONG)
+        if first_line.startswith(b"#!") and first_line.endswith(b"\r\n"):
             return (
                 "its first line ends in CRLF, a line end of Windows, and the CR counts as part of "
                 "the interpreter's name; change all line ends to LF: "
@@ -317,7 +321,7 @@ def _depth(message: Message) -> int:
     depth, level = 0, list[Any]([message])
     while level:
         depth += 1
-        parts = (each.values() if isinstance(each, dict) else each for each in level)
+        parts = (value.values() if isinstance(value, dict) else value for value in level)
         level = [part for part in chain.from_iterable(parts) if isinstance(part, (dict, list))]
     return depth
 

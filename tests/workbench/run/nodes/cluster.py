@@ -39,19 +39,19 @@ class Starter(Client):
 class Cluster:
     """Starts, kills, pauses and restarts the nodes, and connects them to the network.
 
-    `gave_up(client)` is called if a node does not answer its init.
+    `on_timeout(client)` is called if a node does not answer its init.
     """
 
     def __init__(
         self, record: Record, network: Network, advice: Advice, tasks: Tasks, console: Console,
-        gave_up: Callable[[Client], object],
+        on_timeout: Callable[[Client], object],
     ) -> None:  # fmt: skip
         options, folder = record.options, record.folder
         self.node_ids, self.network, self._states = options.node_ids, network, record.states
         self.starting: set[str] = set()  # nodes that have not answered their init yet
         self.nodes: dict[str, Process | SimulatedNode] = {}
         self._options, self._advice, self._tasks = options, advice, tasks
-        self._console, self._gave_up = console, gave_up
+        self._console, self._on_timeout = console, on_timeout
         # None: the nodes are no processes
         self._guard = None if options.simulate else guard()
         args = [word.replace("{run}", str(folder)) for word in options.args]
@@ -59,11 +59,13 @@ class Cluster:
         for node_id in self.node_ids:
             network.expect(node_id)  # messages to a node that starts later wait for it
             log = NodeLog(folder / "node-logs", node_id, 6 if options.simulate else 3)
-            said, told = partial(self._send, node_id), partial(self._hear, node_id)
+            on_stdout = partial(self._on_stdout, node_id)
+            on_stderr = partial(self._on_stderr, node_id)
             self.nodes[node_id] = (
-                Process(node_id, command, log, self._guard, said, told) if self._guard else
-                SimulatedNode(node_id, command, log, options, said, told, self.nodes)
-            )  # fmt: skip
+                Process(node_id, command, log, self._guard, on_stdout, on_stderr)
+                if self._guard
+                else SimulatedNode(node_id, command, log, options, on_stdout, on_stderr, self.nodes)
+            )
 
     async def start(self) -> None:
         """Starts all nodes, the first one a little later than the others."""
@@ -76,7 +78,7 @@ class Cluster:
 
         if self._guard:
             self._tasks.start(self._watch_processes())
-        await self._tasks.each([*map(self.restart, others), start_late()])
+        await self._tasks.run_all([*map(self.restart, others), start_late()])
 
     def stop(self) -> None:
         """Ends all nodes for good."""
@@ -91,7 +93,7 @@ class Cluster:
         # This empties the node's queue. A kill must not: a simulated one strikes at a later step of
         # the node, which may need its messages for that.
         self.network.start(node_id, node.receive)
-        client = Starter(node_id, self.network, INIT_TIMEOUT, self._gave_up)
+        client = Starter(node_id, self.network, INIT_TIMEOUT, self._on_timeout)
         try:
             reply = await client.ask("init", {"node_id": node_id, "node_ids": self.node_ids})
             if reply.get("type") != "init_ok":  # any other fields are fine, as in Maelstrom
@@ -137,11 +139,11 @@ class Cluster:
                 if isinstance(node, Process):
                     node.check()
 
-    def _send(self, node_id: str, line: bytes) -> None:
+    def _on_stdout(self, node_id: str, line: bytes) -> None:
         if message := self._advice.parse(node_id, line):
             self.network.send(message)
 
-    def _hear(self, node_id: str, text: str) -> None:
+    def _on_stderr(self, node_id: str, text: str) -> None:
         if state := life.told(node_id, text):
             self._states[node_id] = state
         if self._options.log_stderr:

@@ -1,6 +1,6 @@
 """The prompt of `breakpoint()` in a simulated node. Time stands still there, for the whole cluster.
 
-It is Python's pdb. `p nodes["n1"].log` shows a variable of another node's program, `c` continues,
+This is Python's pdb. `p nodes["n1"].log` shows a variable of another node's program, `c` continues,
 and `q` ends the run, whose results are written. Steps lead only through the program's own files.
 """
 
@@ -25,30 +25,30 @@ from .virtual_node import Stepped, VirtualNode
 
 
 class Variables:
-    """The variables of a node's program: of its objects, around its functions, and global ones."""
+    """The variables of a node's program: attributes, variables of closures, and globals."""
 
     def __init__(self, node: VirtualNode | None) -> None:
         self._handlers = [*node._handlers.values()][1:] if node else []  # without that of init
 
     def __getattr__(self, name: str) -> Any:
         functions = deque(self._handlers)
-        seen = set[int]()
+        seen_ids = set[int]()
         while functions:
             function = functions.popleft()
-            seen.add(id(function))
+            seen_ids.add(id(function))
             if hasattr(owner := getattr(function, "__self__", None), name):
                 return getattr(owner, name)
-            around = inspect.getclosurevars(function).nonlocals
-            if name in (names := {**getattr(function, "__globals__", {}), **around}):
+            closure = inspect.getclosurevars(function).nonlocals
+            if name in (names := {**getattr(function, "__globals__", {}), **closure}):
                 return names[name]
             # Other functions that it calls may see more.
-            functions += [each for each in around.values()
-                          if inspect.isroutine(each) and id(each) not in seen]  # fmt: skip
+            functions += [value for value in closure.values()
+                          if inspect.isroutine(value) and id(value) not in seen_ids]  # fmt: skip
         raise AttributeError(f"no function of this node sees {name}, or the node is dead")
 
 
 class Debugger(pdb.Pdb):
-    """Has the terminal, although sys.stdout is a node's. `folder` is that of the program."""
+    """Uses the terminal, although a node has replaced sys.stdout. `folder` holds the program."""
 
     ended: object = None  # the loop of the run that the user has ended
 
@@ -65,13 +65,13 @@ class Debugger(pdb.Pdb):
             return
         thread = Stepped.threads.get(threading.get_ident())
         nodes = {name: machine.node for name, machine in self._machines.items()}
-        here = [name for name, node in nodes.items() if node and
+        node_ids = [name for name, node in nodes.items() if node and
                 (node is thread.node if thread else node._turn_of)]  # fmt: skip
         with self._at_rest(thread, {name: Variables(node) for name, node in nodes.items()}):
-            if self._place != (here, now()):
-                self._place = here, now()
+            if self._place != (node_ids, now()):
+                self._place = node_ids, now()
                 self.message(
-                    f"\n{' '.join(here)} at {now():.6f} s. c continues, q ends the run, "
+                    f"\n{' '.join(node_ids)} at {now():.6f} s. c continues, q ends the run, "
                     f"p nodes[{min(nodes)!r}].NAME shows a variable of a node"
                 )
             super().interaction(*where)
@@ -91,11 +91,11 @@ class Debugger(pdb.Pdb):
     @contextmanager
     def _at_rest(self, thread: Stepped | None, nodes: dict[str, Variables]) -> Iterator[None]:
         """Gives the user time: no turn takes too long, and Ctrl-C ends only a command."""
-        left = signal.setitimer(signal.ITIMER_REAL, 0)
+        timer = signal.setitimer(signal.ITIMER_REAL, 0)
         if thread:
             thread.is_debugged = True
         else:
-            before = signal.signal(signal.SIGINT, signal.default_int_handler)
+            old_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
         vars(builtins)["nodes"] = nodes
         try:
             with replaced((sys, "stdin", sys.__stdin__), (sys, "stdout", sys.__stdout__)):
@@ -105,5 +105,5 @@ class Debugger(pdb.Pdb):
             if thread:
                 thread.is_debugged = False
             else:
-                signal.signal(signal.SIGINT, before)
-            signal.setitimer(signal.ITIMER_REAL, *left)
+                signal.signal(signal.SIGINT, old_handler)
+            signal.setitimer(signal.ITIMER_REAL, *timer)

@@ -32,12 +32,12 @@ _encode = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
 
 
 class LineReader:
-    """Calls `take(line)` for each line that comes from a pipe, and `ended()` at its end."""
+    """Calls `on_line(line)` for each line that comes from a pipe, and `on_end()` at its end."""
 
     def __init__(
-        self, pipe: Any, take: Callable[[bytes], object], ended: Callable[[], object]
+        self, pipe: Any, on_line: Callable[[bytes], object], on_end: Callable[[], object]
     ) -> None:
-        self.pipe, self.take, self.ended = pipe, take, ended
+        self.pipe, self.on_line, self.on_end = pipe, on_line, on_end
         self.rest = bytearray()  # the beginning of a line that has not ended yet
         self._lines = deque[bytes]()  # not taken yet; one that ends the run stays the first
         asyncio.get_running_loop().add_reader(pipe, self.read)
@@ -51,18 +51,18 @@ class LineReader:
             self._lines.append(bytes(self.rest))
             self.rest = bytearray(line)
         while self._lines:
-            self.take(self._lines[0])
+            self.on_line(self._lines[0])
             self._lines.popleft()
         if not chunk or len(self.rest) > LONGEST:
             asyncio.get_running_loop().remove_reader(self.pipe)
-            self.ended()
+            self.on_end()
         return chunk
 
     def close(self) -> None:
         """Reads what is left in the pipe, and closes it."""
         asyncio.get_running_loop().remove_reader(self.pipe)
         os.set_blocking(self.pipe.fileno(), False)
-        self.ended = lambda: None
+        self.on_end = lambda: None
         with suppress(BlockingIOError):  # another process keeps the pipe open
             while self.read():
                 pass
@@ -72,20 +72,21 @@ class LineReader:
 class Process:
     """A node that runs as a process.
 
-    `said(line)` is called for each line on stdout, `told(text)` for each line on stderr.
+    `on_stdout(line)` and `on_stderr(text)` are called for each line of output.
     """
 
     def __init__(
         self, node_id: str, command: Sequence[str], log: NodeLog, guard: Guard,
-        said: Callable[[bytes], object], told: Callable[[str], object],
+        on_stdout: Callable[[bytes], object], on_stderr: Callable[[str], object],
     ) -> None:  # fmt: skip
         self.node_id, self.log = node_id, log
-        self._command, self._guard, self._said, self._told = command, guard, said, told
+        self._command, self._guard = command, guard
+        self._on_stdout, self._on_stderr = on_stdout, on_stderr
         self._process: subprocess.Popen[bytes] | None = None
         self._unwritten = bytearray()  # bytes for stdin that the pipe has not taken yet
-        self._given = self._read = 0  # bytes for stdin, and how many of them the node has read
+        self._bytes_sent = self._bytes_read = 0  # to and from the node's stdin
         self._read_at = 0.0  # when it was last seen to have read
-        self._waits_since: float | None = None  # when something was first seen that it left unread
+        self._waits_since: float | None = None  # when unread input was first seen
 
     async def start(self) -> None:
         """Starts the process.
@@ -95,11 +96,11 @@ class Process:
         together with its children.
         """
         pipe = subprocess.PIPE
-        own = {name: value for name, value in os.environ.items() if name != "PYTHONHASHSEED"}
+        env = {name: value for name, value in os.environ.items() if name != "PYTHONHASHSEED"}
         try:
             self._process = process = subprocess.Popen(
                 self._command, stdin=pipe, stdout=pipe, stderr=pipe, bufsize=0,
-                cwd=tempfile.gettempdir(), env=own, preexec_fn=self._guard.join,
+                cwd=tempfile.gettempdir(), env=env, preexec_fn=self._guard.join,
             )  # fmt: skip
         except OSError as error:
             why = advice.not_runnable(self._command[0], error)
@@ -108,11 +109,11 @@ class Process:
         assert process.stdin
         os.set_blocking(process.stdin.fileno(), False)
         self._unwritten.clear()
-        self._given = self._read = 0
+        self._bytes_sent = self._bytes_read = 0
         self._read_at, self._waits_since = now(), None
         self.has_closed_stdout = False
-        self.stdout = LineReader(process.stdout, self._said, self._mute)
-        self._stderr = LineReader(process.stderr, self._tell, lambda: None)
+        self.stdout = LineReader(process.stdout, self._on_stdout, self._on_stdout_end)
+        self._stderr = LineReader(process.stderr, self._log_stderr, lambda: None)
 
     def receive(self, message: Message) -> bool:
         """Writes a message to stdin, together with others that arrive at the same time."""
@@ -122,7 +123,7 @@ class Process:
             # Half of a surrogate pair, which is no character, becomes "?", as in Maelstrom.
             line = _encode(message).encode(errors="replace") + b"\n"
             self._unwritten += line
-            self._given += len(line)
+            self._bytes_sent += len(line)
         return self._process is not None
 
     @property
@@ -140,10 +141,11 @@ class Process:
         if self._process and self._process.stdin:
             with suppress(OSError):
                 fcntl.ioctl(self._process.stdin, termios.FIONREAD, size)
-        unread = int.from_bytes(size, sys.byteorder) + len(self._unwritten)
-        if self._given - unread != self._read:
-            self._read, self._read_at, self._waits_since = self._given - unread, now(), None
-        if unread and self._waits_since is None:
+        unread_bytes = int.from_bytes(size, sys.byteorder) + len(self._unwritten)
+        bytes_read = self._bytes_sent - unread_bytes
+        if bytes_read != self._bytes_read:
+            self._bytes_read, self._read_at, self._waits_since = bytes_read, now(), None
+        if unread_bytes and self._waits_since is None:
             self._waits_since = now()
 
     async def kill(self) -> None:
@@ -161,7 +163,7 @@ class Process:
     def stop(self) -> None:
         """Ends the node for good."""
         if self._process:
-            self.stdout.take = self._keep
+            self.stdout.on_line = self._log_stdout
             self._end()
         self.log.close()
 
@@ -190,10 +192,10 @@ class Process:
         self.stdout.close()
         self._stderr.close()
         if self._stderr.rest:  # a last line without its end
-            self._tell(bytes(self._stderr.rest))
+            self._log_stderr(bytes(self._stderr.rest))
 
     def _write(self) -> None:
-        """Writes to stdin. What the pipe does not take waits until there is room."""
+        """Writes to stdin. Bytes that do not fit into the pipe wait until there is room."""
         if not self._process:  # it has ended meanwhile
             return
         assert self._process.stdin
@@ -213,16 +215,16 @@ class Process:
         asyncio.get_running_loop().remove_writer(self._process.stdin)
         self._write()
 
-    def _tell(self, line: bytes) -> None:
+    def _log_stderr(self, line: bytes) -> None:
         self.log.write([line])
-        self._told(line.decode(errors="replace").rstrip("\r"))
+        self._on_stderr(line.decode(errors="replace").rstrip("\r"))
 
-    def _keep(self, line: bytes) -> None:
+    def _log_stdout(self, line: bytes) -> None:
         """Logs a line on stdout that is no message, if the run has ended: it may tell why."""
         if not line.startswith(b"{"):
             self.log.write([line])
 
-    def _mute(self) -> None:
+    def _on_stdout_end(self) -> None:
         """Called when stdout has ended, mostly together with the process, or a line is endless."""
         if len(self.stdout.rest) > LONGEST:
             raise Aborted(

@@ -1,4 +1,4 @@
-"""Runs a node's unchanged program in this process, with stand-ins for what leads out of it.
+"""Runs a node's unchanged program in this process, with stand-ins for the outside world.
 
 A simulated program is on node.py, in one or several files. It may use `print`, `sys.argv`, `time`,
 `random`, `secrets`, `uuid4`, `sqlite3` and locks. Only blocking handlers may sleep, and nothing may
@@ -32,8 +32,8 @@ MONITORING: Any = getattr(sys, "monitoring", None)  # since Python 3.12
 
 def run(path: str, constants: Mapping[str, float]) -> None:
     """Runs a program with these constants. Its caller has put the stand-ins in place."""
-    code, has = compiled(Path(path).read_bytes(), path)
-    if missing := constants.keys() - has:
+    code, names = compiled(Path(path).read_bytes(), path)
+    if missing := constants.keys() - names:
         raise Aborted(f"cannot run {path}: it has no constant {', '.join(sorted(missing))}")
     exec(code, {"__name__": "__main__", "__file__": path, OTHERS: constants})
 
@@ -93,10 +93,10 @@ class replaced:
         self._swap()
 
     def _swap(self) -> None:
-        """Exchanges the values, so that the block finds its own ones when it is entered again."""
-        mine = self._attributes
-        self._attributes = [(owner, name, getattr(owner, name)) for owner, name, _ in mine]
-        for owner, name, value in mine:
+        """Swaps the values, so that the block gets its last values back when entered again."""
+        replacements = self._attributes
+        self._attributes = [(owner, name, getattr(owner, name)) for owner, name, _ in replacements]
+        for owner, name, value in replacements:
             setattr(owner, name, value)
 
 
@@ -146,7 +146,7 @@ SIMULATED = (
 
 
 class StandIns(replaced):
-    """Replaces what each node has to itself, while its program runs in the block.
+    """Puts a node's private argv, path and other attributes in place within the block.
 
     The modules beside the program are kept from one block to the next.
     """

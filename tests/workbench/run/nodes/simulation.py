@@ -1,7 +1,7 @@
 """Nodes in this process and on the clock of the run, so that a seed repeats a run.
 
-The unchanged program runs once for each node, with stand-ins for what leads out of the simulation:
-`program` tells what it may use. Nodes share no objects: their messages pass as JSON text.
+The unchanged program runs once for each node, with stand-ins for the outside world:
+`program` lists what it may use. Nodes share no objects: their messages pass as JSON text.
 """
 
 from __future__ import annotations
@@ -76,23 +76,24 @@ class SimulatedNode:
     of each turn. A kill strikes before a random one of the next steps. Only committed changes of a
     database survive it.
 
-    `said(line)` is called for each line on stdout, `told(text)` for each line on stderr. `peers`
+    `on_stdout(line)` and `on_stderr(text)` are called for each line of output. `peers`
     are all nodes by their ids, for the debugger.
     """
 
     def __init__(
         self, node_id: str, argv: list[str], log: NodeLog, options: Options,
-        said: Callable[[bytes], object], told: Callable[[str], object], peers: Mapping[str, Any],
+        on_stdout: Callable[[bytes], object], on_stderr: Callable[[str], object],
+        peers: Mapping[str, Any],
     ) -> None:  # fmt: skip
         self.node_id, self.log = node_id, log
         self.node: VirtualNode | None = None  # that of the current process
         self._argv, self._options = argv, options
-        self._said, self._told, self._peers = said, told, peers
+        self._on_stdout, self._on_stderr, self._peers = on_stdout, on_stderr, peers
         self._random = dice(options.seed, f"machine {node_id}")
         self._clock = Clock(self._random.uniform(0, MAX_OFFSET))
         self._databases: list[Database] = []
-        self._written: list[bytes] = []
-        self._arrived: list[Message] = []  # the messages of the next turn
+        self._outbox: list[bytes] = []
+        self._inbox: list[Message] = []  # the messages of the next turn
         self._is_paused = False
         self._steps_left = NEVER  # steps until a kill strikes
         self._died = asyncio.Event()
@@ -113,14 +114,14 @@ class SimulatedNode:
 
         class Made(VirtualNode):
             def __init__(self) -> None:
-                super().__init__(machine._clock, rng, machine._written.append, machine._tell)
+                super().__init__(machine._clock, rng, machine._outbox.append, machine._log_stderr)
                 machine.node = self
 
         self._stand_ins = StandIns(
             [*self._argv],  # a program may change its own
             (node_module, "Node", Made),
             (sys, "stdout", LineWriter(self._print)),
-            (sys, "stderr", LineWriter(self._tell)),
+            (sys, "stderr", LineWriter(self._log_stderr)),
             (sqlite3, "connect", self._connect),
             (sys, "breakpointhook", self._break),
         )  # fmt: skip
@@ -130,7 +131,7 @@ class SimulatedNode:
         except SystemExit as error:
             how = WELL if error.code in (None, 0) else f"exit status {error.code}"
         except Exception as error:
-            self._tell(traceback.format_exc())
+            self._log_stderr(traceback.format_exc())
             how = f"{type(error).__name__}: {error}"
         if not (self.node and self.node.has_main):
             self._end(how)
@@ -141,9 +142,9 @@ class SimulatedNode:
             self._count("it gets more than {:,} messages in a second of virtual time")
             if message["src"][:1] != "n":  # a client or a service may keep its message
                 message = json.loads(encode(message))
-            if not self._arrived:
+            if not self._inbox:
                 asyncio.get_running_loop().call_soon(self._read)
-            self._arrived.append(message)
+            self._inbox.append(message)
         return self.node is not None
 
     async def kill(self) -> None:
@@ -168,8 +169,8 @@ class SimulatedNode:
         for database in self._databases:
             database.close()
         self._databases.clear()
-        self._arrived.clear()
-        self._written.clear()
+        self._inbox.clear()
+        self._outbox.clear()
         self.node = None
 
     def pause(self) -> None:
@@ -200,8 +201,8 @@ class SimulatedNode:
     # Turns
 
     def _read(self) -> None:
-        if self.node and self._arrived and not self._is_paused:
-            messages, self._arrived = self._arrived, []
+        if self.node and self._inbox and not self._is_paused:
+            messages, self._inbox = self._inbox, []
             self._turn(partial(self.node.handle, messages))
 
     def _look_soon(self) -> None:
@@ -244,10 +245,10 @@ class SimulatedNode:
         except Killed:
             self._die()
             return
-        left = [line for line in self._written if self.survives()]
-        self._written.clear()
-        for line in left:
-            self._said(line)
+        lines = [line for line in self._outbox if self.survives()]
+        self._outbox.clear()
+        for line in lines:
+            self._on_stdout(line)
         if not self.survives():
             self._die()
         elif self.node and self.node.due != self._due:  # most turns leave the next timer as it is
@@ -255,7 +256,7 @@ class SimulatedNode:
 
     def _run(self, action: Callable[[], object]) -> None:
         """Runs the program with its stand-ins in place. Aborts the run if that takes LONGEST."""
-        began = REAL_TIME()
+        start = REAL_TIME()
         if not is_debugged():
             signal.setitimer(signal.ITIMER_REAL, LONGEST, LONGEST)
         try:
@@ -263,11 +264,12 @@ class SimulatedNode:
                 action()
         except Interrupted as error:
             frames = traceback.extract_tb(error.__traceback__)
-            own = (node_module.__file__, str(Path(__file__).parent))
-            where = next((at for at in frames if not at.filename.startswith(own)), frames[-1])
+            bench_paths = (node_module.__file__, str(Path(__file__).parent))
+            node_frames = (frame for frame in frames if not frame.filename.startswith(bench_paths))
+            frame = next(node_frames, frames[-1])
             raise Aborted(
-                f"{self.node_id} cannot be simulated: {where.name} ({Path(where.filename).name}, "
-                f"line {where.lineno}) has not returned after {REAL_TIME() - began:.1f} s. While a "
+                f"{self.node_id} cannot be simulated: {frame.name} ({Path(frame.filename).name}, "
+                f"line {frame.lineno}) has not returned after {REAL_TIME() - start:.1f} s. While a "
                 "handler runs, the node gets no message, and its time stands still. So a handler "
                 'must not wait, unless it is registered with @node.on("type", blocking=True)'
             ) from None
@@ -293,31 +295,31 @@ class SimulatedNode:
     def _print(self, line: str) -> None:
         """Takes a printed line. Until main() takes stdout for messages alone, it is on stdout."""
         if self.node and self.node.has_main:
-            self._tell(line)
+            self._log_stderr(line)
         else:
-            self._said(line.encode(errors="replace"))
+            self._on_stdout(line.encode(errors="replace"))
 
-    def _tell(self, text: str) -> None:
+    def _log_stderr(self, text: str) -> None:
         """Writes one or more lines to the node's stderr."""
         lines = text.splitlines()
         self.log.write(line.encode(errors="replace") for line in lines)
         for line in lines:
-            self._told(line)
+            self._on_stderr(line)
 
     def _end(self, how: str) -> NoReturn:
         raise Aborted(f"{self.node_id} ended by itself with {how}", self.node_id)
 
 
 class LineWriter(io.TextIOBase):
-    """A text file that passes each line to `take`, without its line end."""
+    """A text file that passes each line to `on_line`, without its line end."""
 
-    def __init__(self, take: Callable[[str], object]) -> None:
-        self._take, self._unfinished = take, ""
+    def __init__(self, on_line: Callable[[str], object]) -> None:
+        self._on_line, self._unfinished = on_line, ""
 
     def write(self, text: str) -> int:
         *lines, self._unfinished = (self._unfinished + text).split("\n")
         for line in lines:
-            self._take(line)
+            self._on_line(line)
         return len(text)
 
 

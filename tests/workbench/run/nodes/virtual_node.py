@@ -45,7 +45,7 @@ class VirtualNode(Node):
         self, clock: Callable[[], float], rng: Random, write: Callable[[bytes], object],
         note: Callable[[str], object],
     ) -> None:  # fmt: skip
-        self._give, self._note = write, note
+        self._write_line, self._note = write, note
         self.has_main = False  # whether the program has called main()
         self.now = clock  # type: ignore[method-assign]  # called often: saves a nested call
         super().__init__()
@@ -83,7 +83,7 @@ class VirtualNode(Node):
 
     def _write(self, data: bytes) -> None:
         for line in data.splitlines():
-            self._give(line)
+            self._write_line(line)
 
     def _make_queue(self) -> Any:
         return Stepped.threads[threading.get_ident()]
@@ -164,9 +164,9 @@ class Stepped:
         self._rests.put(error)
 
 
-def refuse(what: str) -> NoReturn:
+def refuse(action: str) -> NoReturn:
     raise Aborted(
-        f"the node cannot be simulated: it {what}. Use node.every or node.after for what happens "
+        f"the node cannot be simulated: it {action}. Use node.every or node.after for what happens "
         'later, and @node.on("type", blocking=True) for a handler that waits; or run it without '
         "--simulate"
     )

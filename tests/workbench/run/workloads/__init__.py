@@ -22,12 +22,12 @@ _MODULES = [importlib.import_module(f"{__name__}.{module.name}")
             for module in pkgutil.iter_modules(__path__)]  # fmt: skip
 # By the argument of -w.
 WORKLOADS: Mapping[str, type[Workload]] = {
-    found.name: found
+    member.name: member
     for module in _MODULES
-    for found in vars(module).values()
-    if type(found) is ABCMeta  # in Python 3.10 isinstance takes dict[str, int] for a class, too
-    if issubclass(found, Workload) and hasattr(found, "name")
-    if found.__module__ == module.__name__
+    for member in vars(module).values()
+    if type(member) is ABCMeta  # in Python 3.10 isinstance takes dict[str, int] for a class, too
+    if issubclass(member, Workload) and hasattr(member, "name")
+    if member.__module__ == module.__name__
 }
 
 DEFAULT = "lin-kv"  # workload of a test without -w, and of histories that fit to several
@@ -87,8 +87,8 @@ def wanted(request: Body, name: str = "") -> str:
 
 def fitting(ops: Sequence[Op]) -> list[str]:
     """Returns the workloads that have the first operations of a history."""
-    first = clients(ops[:LOOKED_AT])
-    return [name for name, workload in WORKLOADS.items() if all(map(workload.has, first))]
+    first_ops = clients(ops[:LOOKED_AT])
+    return [name for name, workload in WORKLOADS.items() if all(map(workload.has, first_ops))]
 
 
 def judge_history(
@@ -100,21 +100,21 @@ def judge_history(
     Where no operation was ok, nothing was judged. Maelstrom's checkers call that valid.
     """
     workload = WORKLOADS[name]
-    if unknown := {op.f: None for op in clients(ops) if not workload.knows(op.f)}:
-        raise HistoryError(f"the workload {name} has no operation {', '.join(unknown)}")
-    ended = [completion for completion, _ in paired(clients(ops))]
+    if unknown_names := {op.f: None for op in clients(ops) if not workload.knows(op.f)}:
+        raise HistoryError(f"the workload {name} has no operation {', '.join(unknown_names)}")
+    completions = [completion for completion, _ in paired(clients(ops))]
     verdict = workload(random.Random(), settings or Settings()).check(ops)
     if cut_short and workload.last and verdict.valid is False:
-        shown = [finding for finding in verdict.findings if not finding.missing]
-        verdict = replace(verdict, findings=shown)
+        findings = [finding for finding in verdict.findings if not finding.missing]
+        verdict = replace(verdict, findings=findings)
         if not verdict.why:
             why = "The run was cut short before the final reads, which show what is lost"
             return Verdict.of(None, {}, [reason(why)])
-    if verdict.valid and not any(op.type == "ok" for op in ended):
+    if verdict.valid and not any(op.type == "ok" for op in completions):
         why = "No operation was ok, so nothing was judged"
-        errors = Counter(show(op.error) for op in ended if op.error is not None)
+        errors = Counter(show(op.error) for op in completions if op.error is not None)
         for error, times in errors.most_common(1):
-            why += f": {times} of {len(ended)} ended with {error}"
+            why += f": {times} of {len(completions)} ended with {error}"
         results = {**verdict.results, VALID: UNKNOWN, Keyword("why"): [why]}
         return Verdict(None, results, [replace(reason(why), topic=UNJUDGED)])
     return verdict

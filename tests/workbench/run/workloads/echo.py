@@ -40,29 +40,32 @@ class Echo(Workload):
         As in Maelstrom, an operation with an unknown outcome does not count: its pairs of events
         are those of knossos.history/pair-index, which leaves such operations out.
         """
-        done = [*paired(clients(history))]
+        pairs = [*paired(clients(history))]
         errors = []
-        wrong = []  # replies
-        for op, begun in done:
-            if op.type == "info" or (op.type == "ok" and _payload(op.value) == begun.value):
+        mismatches = []
+        for op, invocation in pairs:
+            payload = invocation.value
+            if op.type == "info" or (op.type == "ok" and _payload(op.value) == payload):
                 continue
-            received = op.value if op.type == "ok" else op.error
-            errors.append(["Expected a message with :echo", begun.value, "But received", received])
+            answer = op.value if op.type == "ok" else op.error
+            errors.append(["Expected a message with :echo", payload, "But received", answer])
             if op.type == "ok":
-                wrong.append((op, begun))
-        why = []
-        if wrong:
-            op, begun = wrong[0]
-            came = f"{edn.dumps(begun.value)} came back as {show(_payload(op.value), LONG)}"
-            if _payload(op.value) in [begun.value for _, begun in done]:
-                came += ", the text of another request"
-            text = f"{came}, but an echo must be the same as its request "
-            why.append(reason(f"{text}(wrong replies: {len(wrong)} of {len(done)})", op))
-        failed = len(errors) - len(wrong)
-        if 0 < failed < len(done):
-            text = f"{failed} of {len(done)} echo operations got an error, but none may"
-            why.append(reason(text))
-        return Verdict.of(not errors, {"errors": errors}, why)
+                mismatches.append((op, invocation))
+        reasons = []
+        if mismatches:
+            op, invocation = mismatches[0]
+            echo = _payload(op.value)
+            text = f"{edn.dumps(invocation.value)} came back as {show(echo, LONG)}"
+            if echo in [invocation.value for _, invocation in pairs]:
+                text += ", the text of another request"
+            text += ", but an echo must be the same as its request "
+            text += f"(wrong replies: {len(mismatches)} of {len(pairs)})"
+            reasons.append(reason(text, op))
+        failures = len(errors) - len(mismatches)
+        if 0 < failures < len(pairs):
+            text = f"{failures} of {len(pairs)} echo operations got an error, but none may"
+            reasons.append(reason(text))
+        return Verdict.of(not errors, {"errors": errors}, reasons)
 
 
 def _payload(value: Any) -> Any:

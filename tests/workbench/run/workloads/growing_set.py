@@ -40,15 +40,16 @@ class GrowingSet(Workload):
         reads = await asyncio.gather(*[do("read", None, FINAL) for do in threads])
         answers = [(self._elements(op), do)
                    for op, do in zip(reads, threads, strict=True) if op.type == "ok"]  # fmt: skip
-        known = self.acknowledged.union(*(elements for elements, _ in answers))
-        if answers and answers[-1][0] == known and any(one != known for one, _ in answers):
+        sets = [elements for elements, _ in answers]
+        union = self.acknowledged.union(*sets)
+        if sets and sets[-1] == union and any(elements != union for elements in sets):
             for _, do in sorted(answers, key=lambda answer: -len(answer[0])):
                 await do("read", None, FINAL)
 
     def _elements(self, read: Op) -> set[int]:
         """Returns the elements in a read's answer, without those that nobody has added."""
-        found = {element for element in read.value or () if type(element) is int}
-        return found & {*range(self._size)}
+        elements = {element for element in read.value or () if type(element) is int}
+        return elements & {*range(self._size)}
 
     def check(self, history: Sequence[Op]) -> Verdict:
         return set_full.check(history)

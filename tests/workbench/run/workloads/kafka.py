@@ -117,9 +117,9 @@ class Kafka(Workload):
         }
         if not unseen or self.random.random() >= CATCH_UP:
             return Next(worker, "assign", [key], {})
-        shown = {int(key): unseen[key] for key in in_order(unseen)}
+        details = {int(key): unseen[key] for key in in_order(unseen)}
         keys = [*dict.fromkeys([*unseen, key])]
-        return Next(worker, "assign", keys, {Keyword("unseen"): shown})
+        return Next(worker, "assign", keys, {Keyword("unseen"): details})
 
     async def crash(self, client: Client, value: None) -> None:
         raise Crashed
@@ -132,8 +132,8 @@ class Kafka(Workload):
                 raise Malformed("its offsets must be an object")
             for key in reply["offsets"]:
                 an_integer(reply["offsets"], key)
-        old: Offsets = {} if self._is_over else client.state
-        client.state = {key: old.get(key, 0) for key in keys}
+        old_offsets: Offsets = {} if self._is_over else client.state
+        client.state = {key: old_offsets.get(key, 0) for key in keys}
         return keys
 
     async def send(self, client: Client, value: Any) -> Any:
@@ -148,8 +148,8 @@ class Kafka(Workload):
         messages = _expect_messages(reply)
         highest = _highest(messages)
         _raise_to(client.state, {key: offset + 1 for key, offset in highest.items()})
-        if got := {key: offset for key, offset in highest.items() if messages[key]}:
-            await client.call("commit_offsets", {"offsets": got})
+        if commits := {key: offset for key, offset in highest.items() if messages[key]}:
+            await client.call("commit_offsets", {"offsets": commits})
         _raise_to(self._polled, highest)
         return [[POLL, messages]]
 
@@ -162,23 +162,23 @@ class Kafka(Workload):
         It stops when its polls have reached the highest known offset of each key, or after as
         long as the nodes had to recover. Without a known offset there is nothing to do.
         """
-        wanted: Offsets = {}
-        _raise_to(wanted, self._sent)
-        _raise_to(wanted, self._polled)
-        if not wanted:
+        targets: Offsets = {}
+        _raise_to(targets, self._sent)
+        _raise_to(targets, self._polled)
+        if not targets:
             return
         self._is_over = True
         await do("crash")
-        await do("assign", in_order(wanted), {Keyword("seek-to-beginning?"): True})
+        await do("assign", in_order(targets), {Keyword("seek-to-beginning?"): True})
         start, end = now(), now() + self.settings.recovery
-        while wanted and start < end:
+        while targets and start < end:
             await until(start)
-            polled = await do("poll", [[POLL]], {Keyword("poll-ms"): 1000})
+            completion = await do("poll", [[POLL]], {Keyword("poll-ms"): 1000})
             start = max(now(), start + self.random.uniform(0, FINAL_GAP))
-            reached = _highest(polled.value[0][1]) if polled.type == "ok" else {}
-            for key, offset in reached.items():
-                if offset >= wanted.get(key, -1):
-                    wanted.pop(key, None)
+            offsets = _highest(completion.value[0][1]) if completion.type == "ok" else {}
+            for key, offset in offsets.items():
+                if offset >= targets.get(key, -1):
+                    targets.pop(key, None)
 
     def check(self, history: Sequence[Op]) -> Verdict:
         return kafka.check(history)
@@ -202,7 +202,8 @@ def is_log(pairs: Any) -> bool:
     """Tells whether a poll may answer this for a key: pairs [offset, message], or null."""
     return pairs is None or (
         isinstance(pairs, list)
-        and all(isinstance(one, list) and len(one) == 2 and type(one[0]) is int for one in pairs)
+        and all(isinstance(pair, list) and len(pair) == 2 for pair in pairs)
+        and all(type(offset) is int for offset, _ in pairs)
     )
 
 

@@ -68,10 +68,10 @@ class LinKv(Workload):
         if now != self._last:
             self._is_read, self._last = not self._is_read, now
         reads = self._is_read
-        able = [worker for worker in free if self._reads(worker) is reads]
-        if not able:
+        candidates = [worker for worker in free if self._reads(worker) is reads]
+        if not candidates:
             return None
-        worker = self.random.choice(able)
+        worker = self.random.choice(candidates)
         key = self._key(worker.thread // self._group, workers)
         if reads:
             return Next(worker, "read", [key, None])
@@ -85,13 +85,13 @@ class LinKv(Workload):
     def _key(self, group: int, workers: Sequence[Worker]) -> int:
         """Returns a group's key. Replaces the key when too many processes have used it."""
         threads = workers[group * self._group : (group + 1) * self._group]
-        now = {worker.process for worker in threads}
-        seen = self._processes.get(group, set()) | now
-        if group not in self._keys or len(seen) > max(PROCESS_LIMIT, self._group):
+        active_processes = {worker.process for worker in threads}
+        processes = self._processes.get(group, set()) | active_processes
+        if group not in self._keys or len(processes) > max(PROCESS_LIMIT, self._group):
             self._keys[group] = self._next_key
             self._next_key += 1
-            seen = now
-        self._processes[group] = seen
+            processes = active_processes
+        self._processes[group] = processes
         return self._keys[group]
 
     async def read(self, client: Client, value: Any) -> Any:
@@ -99,8 +99,8 @@ class LinKv(Workload):
         return [key, (await client.call("read", {"key": key}, "value"))["value"]]
 
     async def write(self, client: Client, value: Any) -> Any:
-        key, written = value
-        await client.call("write", {"key": key, "value": written})
+        key, new_value = value
+        await client.call("write", {"key": key, "value": new_value})
         return value
 
     async def cas(self, client: Client, value: Any) -> Any:

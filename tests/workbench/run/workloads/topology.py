@@ -22,8 +22,8 @@ def grid(nodes: Sequence[str]) -> Topology:
 
     def neighbours(i: int) -> list[int]:
         right, left = (i % side < side - 1), (i % side > 0)
-        found = [i + side, i - side] + [i + 1] * right + [i - 1] * left
-        return [other for other in found if 0 <= other < len(nodes)]
+        candidates = [i + side, i - side] + [i + 1] * right + [i - 1] * left
+        return [other for other in candidates if 0 <= other < len(nodes)]
 
     return _topology(nodes, neighbours)
 

@@ -90,8 +90,8 @@ class Workload(ABC):
     @classmethod
     def knows(cls, f: str) -> bool:
         """Returns whether an operation has this name: a coroutine of the workload's own."""
-        is_own = iscoroutinefunction(getattr(cls, f, None)) and not hasattr(Workload, f)
-        return is_own or f in cls.spared
+        is_operation = iscoroutinefunction(getattr(cls, f, None)) and not hasattr(Workload, f)
+        return is_operation or f in cls.spared
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         self.random, self.settings = rng, settings
