@@ -57,7 +57,7 @@ and g-set), the error types that make a history invalid (kafka), and the anomaly
 
 
 @dataclass(frozen=True)
-class Wishes:
+class CheckOptions:
     """The options of `check`. Each has a default that depends on the history."""
 
     workload: str = ""  # "" for the one that the folder names, or else DEFAULT
@@ -73,13 +73,13 @@ class Wishes:
         histories any cas that had no effect may have failed, as Knossos assumes
         (knossos.history/complete).
         """
-        usual = MISMATCHED if recorded.is_undated_log else NOTHING
-        given = store.option(recorded.path.parent, "--consistency-models")
-        recorded_models = models(given) if given else Settings.consistency_models
+        usual_meaning = MISMATCHED if recorded.is_undated_log else NOTHING
+        models_text = store.option(recorded.path.parent, "--consistency-models")
+        recorded_models = models(models_text) if models_text else Settings.consistency_models
         return Settings(
             consistency_models=self.models or recorded_models,
             budget=self.budget,
-            assumptions=Assumptions(self.initial, self.failed_cas or usual),
+            assumptions=Assumptions(self.initial, self.failed_cas or usual_meaning),
         )
 
 
@@ -95,11 +95,11 @@ class Judgement:
     def to_text(self, path: Path) -> str:
         """Returns a line with the reason and the notes. Further lines and warnings are indented."""
         name = f"{path}:{self.line}" if self.line else str(path)
-        first = self.summary if self.verdict.valid else "\n".join(self.verdict.why)
+        headline = self.summary if self.verdict.valid else "\n".join(self.verdict.why)
         warnings = [f"Warning: {warning}" for warning in self.verdict.warnings]
-        text = "\n".join(["; ".join([first, *self.notes]), *warnings])
-        indented = "\n    ".join(line.strip() for line in text.splitlines())
-        return "\t".join([name, VERDICTS[self.verdict.valid], indented])
+        text = "\n".join(["; ".join([headline, *self.notes]), *warnings])
+        indented_text = "\n    ".join(line.strip() for line in text.splitlines())
+        return "\t".join([name, VERDICTS[self.verdict.valid], indented_text])
 
     def to_json(self, path: Path) -> str:
         """Returns the line of --json."""
@@ -117,27 +117,29 @@ class Judgement:
         )
 
 
-def judge_path(path: Path, wishes: Wishes = Wishes()) -> Iterator[Judgement]:
+def judge_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[Judgement]:
     """Yields the verdict on each history of a path.
 
     The folder of a run names its workload. The history of a folder that does not, or of a file, is
-    one of `wishes.workload`, or else of the workload that has its operations. For the folder of a
+    one of `options.workload`, or else of the workload that has its operations. For the folder of a
     run, the other results in its results.edn count too.
     """
     folder = path if path.is_dir() else path.parent
-    own = store.workload(folder, WORKLOADS)
-    name = own or wishes.workload if path.is_dir() else wishes.workload or own
+    run_workload = store.workload(folder, WORKLOADS)
+    name = options.workload or run_workload
+    if path.is_dir() and run_workload:
+        name = run_workload
     try:
-        found = histories(path)
+        recordings = histories(path)
     except HistoryError as error:
         yield Judgement(None, Verdict(None, {}, [reason(str(error))]))
         return
     results = _results(folder)
-    cut = get(results, "cut-short")
-    cut_short = bool(cut) and not get(cut, "history-complete?")
-    for recorded in found:
+    interruption = get(results, "cut-short")
+    cut_short = bool(interruption) and not get(interruption, "history-complete?")
+    for recorded in recordings:
         try:
-            judgement = _judge_one(recorded, name, wishes.settings(recorded), cut_short)
+            judgement = _judgement(recorded, name, options.settings(recorded), cut_short)
         except HistoryError as error:
             judgement = Judgement(recorded.line, Verdict(None, {}, [reason(str(error))]))
         if path.is_dir() and judgement.verdict.valid is not False:
@@ -145,16 +147,16 @@ def judge_path(path: Path, wishes: Wishes = Wishes()) -> Iterator[Judgement]:
         yield judgement
 
 
-def _judge_one(recorded: Recorded, name: str, settings: Settings, cut_short: bool) -> Judgement:
+def _judgement(recorded: Recorded, name: str, settings: Settings, cut_short: bool) -> Judgement:
     ops = recorded.ops()
     if not name and DEFAULT not in (names := fitting(ops)):
         if not names:
-            known = [op.f for op in clients(ops) if fitting([op])]
-            unknown = {op.f: None for op in clients(ops) if op.f not in known}
-            raise HistoryError(
-                f"no workload has the operation {' or '.join(unknown)}" if unknown else
-                f"no workload has all these operations: {', '.join(dict.fromkeys(known))}"
-            )  # fmt: skip
+            known_kinds = [op.f for op in clients(ops) if fitting([op])]
+            unknown_kinds = {op.f: None for op in clients(ops) if op.f not in known_kinds}
+            if unknown_kinds:
+                raise HistoryError(f"no workload has the operation {' or '.join(unknown_kinds)}")
+            kinds = ", ".join(dict.fromkeys(known_kinds))
+            raise HistoryError(f"no workload has all these operations: {kinds}")
         if len(names) != 1:
             raise HistoryError(f"name its workload: -w {' or '.join(names)}")
         (name,) = names
@@ -178,15 +180,15 @@ def _order(name: str, ops: list[Op], settings: Settings, valid: bool | None) -> 
 
     The order of a Jepsen history is right even where the times of two threads contradict it.
     """
-    late = [op.index for before, op in pairwise(ops) if op.time < before.time]
-    if valid is None or not late:
+    steps_back = [op.index for before, op in pairwise(ops) if op.time < before.time]
+    if valid is None or not steps_back:
         return
     by_time = [replace(op, index=n) for n, op in enumerate(sorted(ops, key=lambda op: op.time))]
-    quick = replace(settings, budget=min(QUICK, settings.budget))
+    quick_settings = replace(settings, budget=min(QUICK, settings.budget))
     with suppress(HistoryError):  # a completion may come before its invocation
-        if judge_history(name, by_time, quick).valid is (not valid):
-            other = VERDICTS[not valid]
-            yield f"the time goes back at event {late[0]}: {other} if the events are sorted by time"
+        if judge_history(name, by_time, quick_settings).valid is (not valid):
+            index, verdict = steps_back[0], VERDICTS[not valid]
+            yield f"the time goes back at event {index}: {verdict} if the events are sorted by time"
 
 
 def _conditions(
@@ -195,19 +197,19 @@ def _conditions(
     """Yields the other assumptions on registers that would change the verdict, as options."""
     if valid is None or not WORKLOADS[name].is_linearizable:
         return
-    given = settings.assumptions
+    assumptions = settings.assumptions
 
-    def verdict(assumptions: Assumptions, budget: int) -> bool | None:
-        wanted = replace(settings, assumptions=assumptions, budget=min(budget, settings.budget))
-        return judge_history(name, ops, wanted).valid
+    def verdict(alternative: Assumptions, budget: int) -> bool | None:
+        variant = replace(settings, assumptions=alternative, budget=min(budget, settings.budget))
+        return judge_history(name, ops, variant).valid
 
     if any((op.type, op.f, op.error) == ("fail", "cas", None) for op in ops):
-        other = NOTHING if given.failed_cas == MISMATCHED else MISMATCHED
-        if verdict(replace(given, failed_cas=other), settings.budget) is (not valid):
-            yield f"{VERDICTS[not valid]} if {MEANINGS[other]}: --failed-cas {other}"
-    if not valid and given.initial is None:
+        meaning = NOTHING if assumptions.failed_cas == MISMATCHED else MISMATCHED
+        if verdict(replace(assumptions, failed_cas=meaning), settings.budget) is (not valid):
+            yield f"{VERDICTS[not valid]} if {MEANINGS[meaning]}: --failed-cas {meaning}"
+    if not valid and assumptions.initial is None:
         for value in first_values(ops)[:VALUES_TRIED]:
-            if verdict(replace(given, initial=value), QUICK):
+            if verdict(replace(assumptions, initial=value), QUICK):
                 text = edn.dumps(value)
                 register = "the register" if None in by_key(ops) else "each key"
                 option = f"--initial {shlex.quote(text)}"
@@ -247,12 +249,13 @@ def _edn(text: str) -> Any:
 
 def _models(text: str) -> tuple[str, ...]:
     """Splits the names of consistency models at commas."""
-    found = tuple(filter(None, map(str.strip, text.split(","))))
+    names = tuple(filter(None, map(str.strip, text.split(","))))
     try:
-        [model_name(name) for name in found]
+        for name in names:
+            model_name(name)
     except HistoryError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
-    return found
+    return names
 
 
 def main(argv: list[str]) -> int:
@@ -285,17 +288,19 @@ def main(argv: list[str]) -> int:
         help="consistency models that transactions must satisfy (default: those of the run's "
         f"command, or else {Settings.consistency_models[0]})")  # fmt: skip
     args = parser.parse_args(argv)
-    wishes = Wishes(
+    options = CheckOptions(
         args.workload, args.failed_cas, args.initial, args.budget, args.consistency_models
     )
     console = Console()
     verdicts = set()
     for path in args.path:
         console.working(f"judging {path}")
-        for found in judge_path(store.find(path), wishes):
-            verdicts.add(found.verdict.valid)
-            console.print(found.to_json(path) if args.json else found.to_text(path))
+        for judgement in judge_path(store.find(path), options):
+            verdicts.add(judgement.verdict.valid)
+            console.print(judgement.to_json(path) if args.json else judgement.to_text(path))
             console.flush()
     console.working("")
     console.close()
-    return 1 if False in verdicts else 2 if None in verdicts else 0
+    if False in verdicts:
+        return 1
+    return 2 if None in verdicts else 0

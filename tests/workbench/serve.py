@@ -29,19 +29,19 @@ OUR_HOST = re.compile(r"(localhost|127\.0\.0\.1)(:\d+)?", re.IGNORECASE)
 
 def runs(folder: Path) -> list[Path]:
     """Lists the folders of all runs, newest first. Links such as `latest` lead to one of them."""
-    found = {path.resolve() for path in folder.glob("*/*") if path.is_dir()}
-    own = (path for path in found if path.parent.parent == folder)
-    return sorted(own, key=lambda path: path.name, reverse=True)
+    targets = {path.resolve() for path in folder.glob("*/*") if path.is_dir()}
+    run_folders = (path for path in targets if path.parent.parent == folder)
+    return sorted(run_folders, key=lambda path: path.name, reverse=True)
 
 
 def verdict(run: Path) -> str:
     """Returns the verdict as a word; "unfinished" for a run without results."""
     try:
-        found = VERDICT.findall((run / "results.edn").read_text("utf-8", "replace"))
+        matches = VERDICT.findall((run / "results.edn").read_text("utf-8", "replace"))
     except OSError:
-        found = []
+        matches = []
     words = {"true": "valid", "false": "invalid", ":unknown": "unknown"}
-    return words[found[-1]] if found else "unfinished"
+    return words[matches[-1]] if matches else "unfinished"
 
 
 def listing(folder: Path) -> str:
@@ -118,17 +118,19 @@ def server(folder: Path, port: int, host: str = LOCAL) -> Server:
 def main(argv: list[str]) -> int:
     """Serves until Ctrl-C. Raises OSError if there is no store or the port is in use."""
     parser = argparse.ArgumentParser(prog="maelstrom serve", description=__doc__)
-    told = "port on this machine, 0 for a free one; default: %(default)s"
-    parser.add_argument("-p", "--port", type=int, default=8080, metavar="N", help=told)
-    told = "address to listen on; 0.0.0.0 lets other machines read all runs; default: %(default)s"
-    parser.add_argument("-b", "--host", default=LOCAL, help=told)
-    given = parser.parse_args(argv)
+    port_help = "port on this machine, 0 for a free one; default: %(default)s"
+    parser.add_argument("-p", "--port", type=int, default=8080, metavar="N", help=port_help)
+    host_help = (
+        "address to listen on; 0.0.0.0 lets other machines read all runs; default: %(default)s"
+    )
+    parser.add_argument("-b", "--host", default=LOCAL, help=host_help)
+    args = parser.parse_args(argv)
     folder = Path("store")
     if not folder.is_dir():
         raise FileNotFoundError(
             errno.ENOENT, "there are no runs; run ./maelstrom test first", "store"
         )
-    with server(folder, given.port, given.host) as found:
-        print(f"http://{given.host}:{found.server_port}/ (to stop: Ctrl-C)", flush=True)
-        found.serve_forever()
+    with server(folder, args.port, args.host) as http_server:
+        print(f"http://{args.host}:{http_server.server_port}/ (to stop: Ctrl-C)", flush=True)
+        http_server.serve_forever()
     return 0

@@ -42,7 +42,7 @@ LOOKS: tuple[Look, ...] = (  # findings of one severity are told in this order
 
 
 def guarded(look: Look, record: Record) -> Iterator[Finding]:
-    """Yields what a look finds. A mistake in it costs no verdict, but a line on stderr."""
+    """Yields the findings of a look. If the look has a bug, says so on stderr and goes on."""
     try:
         yield from look(record)
     except Exception as error:
@@ -54,36 +54,37 @@ def guarded(look: Look, record: Record) -> Iterator[Finding]:
 def explain(record: Record) -> list[Finding]:
     """Returns the findings on a run, those that matter most first.
 
-    Of those with one topic the first is told, with their number.
+    Findings with the same topic are merged into the first one, which gets their total count.
 
-    Ctrl-C ends the explanation, and what was found is told. If files of the run are missing, what
-    they had is unknown, so only its results are told.
+    After Ctrl-C it returns the findings so far. If files of the run are missing, it returns only
+    the findings in the run's results.
     """
     if record.faulty:
-        return reasons.kept(record.results)
-    found = list[Finding]()
+        return reasons.from_results(record.results)
+    findings = list[Finding]()
     try:
         for look in LOOKS:
             by_topic = defaultdict[str, list[Finding]](list)
-            for one in guarded(look, record):
-                by_topic[one.topic or one.text].append(one)
-            for same in by_topic.values():
-                found.append(replace(same[0], count=sum(one.count for one in same)))
+            for finding in guarded(look, record):
+                by_topic[finding.topic or finding.text].append(finding)
+            for group in by_topic.values():
+                findings.append(replace(group[0], count=sum(finding.count for finding in group)))
     except Interrupted:
         pass
-    return sorted(found, key=lambda one: SEVERITIES.index(one.severity))
+    return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
 
 
-def conclusion(record: Record, found: Sequence[Finding]) -> Iterator[str]:
-    """Yields what is printed of a run. The cause precedes its effects."""
+def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
+    """Yields the text to print after a run. A cause precedes its effects."""
     if table := summary(record.history, record.results):
         yield "\n".join(["", *table, *filter(None, [record.workload.remark]), ""])
-    for one in found:
-        is_warning = one.severity == "warning" and record.valid is not False
-        yield f"{'Warning: ' * is_warning}{one}" + "\n" * (one.severity == "cause")
-    if record.valid and any(one.severity == "warning" for one in found):
+    for finding in findings:
+        is_warning = finding.severity == "warning" and record.valid is not False
+        text = f"Warning: {finding}" if is_warning else str(finding)
+        yield f"{text}\n" if finding.severity == "cause" else text
+    if record.valid and any(finding.severity == "warning" for finding in findings):
         yield "As in the real Maelstrom, a warning is no failure. With --strict it is."
     if drawings := store.drawings(record.folder):
         more = f" and {len(drawings) - 1:,} more" if len(drawings) > 1 else ""
-        here = record.folder.relative_to(Path.cwd())
-        yield f"The reasons are drawn in {here}/{drawings[0]}{more}."
+        folder = record.folder.relative_to(Path.cwd())
+        yield f"The reasons are drawn in {folder}/{drawings[0]}{more}."

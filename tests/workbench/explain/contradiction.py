@@ -1,4 +1,4 @@
-"""The first reason for a verdict: its sentence, operations and messages, and when it has shown."""
+"""The first reason for a verdict: its sentence, operations, messages and time."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ def _reason(record: Record) -> Finding | None:
 
 def sentence(record: Record) -> str:
     """Returns why a run failed, with the clients as its messages name them."""
-    reason, named = _reason(record), indices(record)
+    reason, named_indices = _reason(record), indices(record)
     why = "\n".join([reason.text, *filter(None, [reason.remedy])]) if reason else record.facts.early
     for event in record.history:
-        if event.index in named:
+        if event.index in named_indices:
             why = re.sub(rf"[Pp]rocess {event.process}\b", record.client_of(event), why)
     needs_others = record.options.node_count > 1 and record.workload.keeps
     if needs_others and not record.between_servers:
@@ -49,10 +49,12 @@ def message_ids(record: Record) -> set[int]:
     """Returns the messages that the reason names, and those of its operations."""
     reason = _reason(record)
     ids = {*reason.messages} if reason else set()
-    for ended, begun in operations(record):
-        client = record.client_of(ended)
-        during = (sent for sent in record.messages if begun.time <= sent.sent <= ended.time)
-        ids |= {message.id for message in during if client in (message.src, message.dest)}
+    for completion, invocation in operations(record):
+        client = record.client_of(completion)
+        for message in record.messages:
+            is_meanwhile = invocation.time <= message.sent <= completion.time
+            if is_meanwhile and client in (message.src, message.dest):
+                ids.add(message.id)
     return ids
 
 

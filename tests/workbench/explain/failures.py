@@ -18,32 +18,35 @@ LENGTH = 300  # characters kept of an error
 
 
 def live(record: Record) -> Iterator[Finding]:
-    """Remarks that the test has made while it ran."""
-    for one in record.facts.live.values():
-        is_fault = one.severity == "warning"
-        yield replace(one, severity=record.cause_or("warning")) if is_fault else one
+    """Yields the findings that the test made while it ran."""
+    for finding in record.facts.live.values():
+        is_fault = finding.severity == "warning"
+        yield replace(finding, severity=record.cause_or("warning")) if is_fault else finding
 
 
 def failures(record: Record) -> Iterator[Finding]:
-    """Nodes reported errors, and went on. In an invalid run that is told first."""
-    for one in in_logs(record.folder, record.facts.early):
-        yield replace(one, severity=record.cause_or("note"))
+    """Nodes reported errors, and went on. In an invalid run this finding comes first."""
+    for finding in in_logs(record.folder, record.facts.early):
+        yield replace(finding, severity=record.cause_or("note"))
 
 
-def in_logs(folder: Path, told: str = "") -> Iterator[Finding]:
-    """Yields the failures in the nodes' logs, without those whose error and place have been `told`.
+def in_logs(folder: Path, known_text: str = "") -> Iterator[Finding]:
+    """Yields the failures in the nodes' logs, unless `known_text` has their error and place.
 
     Failures at one place, with errors that differ only in numbers, count as one.
     """
-    first: dict[tuple[str, str], tuple[tracebacks.Failure, Counter[str]]] = {}
+    groups: dict[tuple[str, str], tuple[tracebacks.Failure, Counter[str]]] = {}
     for log in sorted((folder / "node-logs").iterdir()):
-        own = (text for _, text in node_log.read(log) if not text.startswith(node_log.MARK))
-        for failure in tracebacks.failures(own):
-            alike = re.sub(r"\d+", "0", failure.error), failure.place
-            first.setdefault(alike, (failure, Counter()))[1][log.stem] += 1
-    others = [(one, nodes) for one, nodes in first.values()
-              if not (shorten(one.error, LENGTH) in told and one.place in told)]  # fmt: skip
-    for failure, nodes in others[:MOST]:
+        lines = (text for _, text in node_log.read(log) if not text.startswith(node_log.MARK))
+        for failure in tracebacks.failures(lines):
+            key = re.sub(r"\d+", "0", failure.error), failure.place
+            groups.setdefault(key, (failure, Counter()))[1][log.stem] += 1
+    new_failures = [
+        (failure, nodes)
+        for failure, nodes in groups.values()
+        if not (shorten(failure.error, LENGTH) in known_text and failure.place in known_text)
+    ]
+    for failure, nodes in new_failures[:MOST]:
         errors = f"{nodes.total():,} errors" if nodes.total() > 1 else "an error"
         place = f" at {failure.place}" if failure.place else ""
         yield Finding(

@@ -26,14 +26,16 @@ GOALS = {"3d": (30, 400, 600), "3e": (20, 1000, 2000)}
 
 
 def no_talk(record: Record) -> Iterator[Finding]:
-    """Nodes that must keep what clients tell them have no way to tell each other."""
-    users = {(one.src, one.dest) for one in record.between_servers if one.src != one.dest}
-    services = Counter(dest for _, dest in users if dest in TYPES)
-    is_near = any(dest not in TYPES and src not in TYPES for src, dest in users)
+    """The nodes must share the clients' data, but talk neither directly nor through a service."""
+    links = {(message.src, message.dest) for message in record.between_servers
+             if message.src != message.dest}  # fmt: skip
+    users_by_service = Counter(dest for _, dest in links if dest in TYPES)
+    shares_service = any(users > 1 for users in users_by_service.values())
+    has_direct_link = any(dest not in TYPES and src not in TYPES for src, dest in links)
+    if record.facts.early or has_direct_link or shares_service:
+        return
     nodes = record.options.node_ids
-    if not (record.facts.early or is_near or max(services.values(), default=0) > 1) and (
-        nodes[1:] and record.workload.keeps and record.history and record.is_whole
-    ):
+    if len(nodes) > 1 and record.workload.keeps and record.history and record.is_whole:
         names = " and ".join(nodes) if len(nodes) == 2 else f"The {len(nodes)} nodes"
         yield Finding(
             f"{names} never exchange a message, and use no service in common.",
@@ -50,28 +52,29 @@ def goals(record: Record) -> Iterator[Finding]:
     figures = get(record.results, "net", "servers", "msgs-per-op"), latencies[0.5], latencies[1]
     names = "{:,.1f} messages an operation", "a median of {:,} ms", "a maximum of {:,} ms"
     for challenge, limits in GOALS.items():
-        missed = [f"{name.format(found)}, not below {limit:,}"
-                  for name, found, limit in zip(names, figures, limits, strict=True)
-                  if found >= limit]  # fmt: skip
-        how = f"missed: {'; '.join(missed)}" if missed else "met"
-        yield Finding(f"The goals of challenge {challenge} are {how}.", severity="note")
+        misses = [f"{name.format(figure)}, not below {limit:,}"
+                  for name, figure, limit in zip(names, figures, limits, strict=True)
+                  if figure >= limit]  # fmt: skip
+        outcome = f"missed: {'; '.join(misses)}" if misses else "met"
+        yield Finding(f"The goals of challenge {challenge} are {outcome}.", severity="note")
 
 
 def missed_rate(record: Record) -> Iterator[Finding]:
     """The clients could not keep the rate, or had none."""
     options, events = record.options, clients(record.history)
-    invoked = sum(op.type == "invoke" for op in events)
+    invocations = sum(op.type == "invoke" for op in events)
     # The last operation may be due so close to the end that it is not started.
-    wanted = 0 if options.operations else RATE_KEPT * options.rate * options.time_limit - 1
-    is_kept = invoked >= wanted
+    minimum = 0 if options.operations else RATE_KEPT * options.rate * options.time_limit - 1
+    is_kept = invocations >= minimum
     if not (record.facts.early or options.rate or record.history):
         yield Finding("The clients sent nothing, because of --rate 0.", severity="note")
     if record.facts.early or is_kept:
         return
-    late = sum(op.error in TIMED_OUT for op in events)
+    timeouts = sum(op.error in TIMED_OUT for op in events)
+    remark = f"; {timeouts:,} timed out" if timeouts else ""
     yield Finding(
         f"The clients could not keep the rate: asked for {options.rate:,g}/s, reached "
-        f"{invoked / options.time_limit:,.1f}/s" + f"; {late:,} timed out" * (late > 0) + ".",
+        f"{invocations / options.time_limit:,.1f}/s{remark}.",
         severity="note",
     )  # fmt: skip
 
@@ -82,12 +85,14 @@ def storm(record: Record) -> Iterator[Finding]:
     per_op = get(record.results, "net", "servers", "msgs-per-op") or 0
     if per_op <= MANY:
         return
-    sent = [one for one in record.between_servers if one.sent <= record.gap[0]]
-    counts = Counter((one.src, one.dest, MSG_ID.sub("", one.body)) for one in sent)
+    messages = [message for message in record.between_servers if message.sent <= record.gap[0]]
+    counts = Counter(
+        (message.src, message.dest, MSG_ID.sub("", message.body)) for message in messages
+    )
     (src, dest, body), times = next(iter(counts.most_common(1)), (("", "", ""), 0))
-    seconds = (sent[-1].sent - sent[0].sent) / SECOND if sent else 0
-    a_second = per_op * count * SECOND / max(record.facts.end, SECOND)
-    is_flood = a_second > FLOOD and record.facts.unanswered and not record.options.simulate
+    seconds = (messages[-1].sent - messages[0].sent) / SECOND if messages else 0
+    per_second = per_op * count * SECOND / max(record.facts.end, SECOND)
+    is_flood = per_second > FLOOD and record.facts.unanswered and not record.options.simulate
     if is_flood or times > max(OFTEN * seconds, MANY * count):
         yield Finding(
             f"The nodes sent {per_op:,.0f} messages an operation, this one most often: {src} sent "

@@ -21,7 +21,7 @@ from ..run.workloads import UNJUDGED, wanted
 TIMED_OUT = (NET_TIMEOUT, f"{INDETERMINATE}Client read timeout")
 MOST = 4  # reasons that are told
 MOST_ENDS = 3  # different errors in a sentence
-OWN = 1000  # the first code of errors that a program may define
+FIRST_CUSTOM_CODE = 1000  # the first code of errors that a program may define
 MOST_NAMED = 10  # processes in a sentence
 FEW = 3  # operations after which one should have been ok
 PATIENCE = 5 * SECOND  # ns in which right nodes may elect a leader, and keys get their values
@@ -31,54 +31,61 @@ DATA = {*map(Keyword, (ERRORS[code][0] for code in (20, 21, 22)))}  # errors tha
 
 def reasons(record: Record) -> Iterator[Finding]:
     """A node broke a rule, the run was aborted or cut short, or the checker found a fault."""
-    facts, judged = record.facts, record.facts.judged
+    facts = record.facts
     if facts.broken:  # by a warning of the checker, by a rule of Raft, or during the run
-        during = Finding(facts.broken, time=facts.end)
-        broken = next((one for one in judged if one.text == facts.broken), during)
-        yield replace(broken, text=f"Broken rule: {facts.broken}", severity="reason")
+        matches = (finding for finding in facts.judged if finding.text == facts.broken)
+        violation = next(matches, Finding(facts.broken, time=facts.end))
+        yield replace(violation, text=f"Broken rule: {facts.broken}", severity="reason")
     if facts.crash:
         text = f"{ABORTED}{facts.crash}"
         yield Finding(text, severity="reason", node=facts.node, time=facts.end, topic="crash")
     if facts.cut_short:
         yield Finding(f"The run was {facts.cut_short}.", severity="reason")
     # If a node has ended the run, it does not matter that there was nothing to judge.
-    others = [one for one in judged if one.text != facts.broken
-              and (one.operations or not (facts.broken or facts.crash))]  # fmt: skip
+    findings = [finding for finding in facts.judged if finding.text != facts.broken]
+    if facts.broken or facts.crash:
+        findings = [finding for finding in findings if finding.operations]
     if get(record.results, "stats", "valid?") is False:  # `never_ok` says it
-        others = [one for one in others if one.topic != UNJUDGED]
-    # First why the run is not valid, and what can be shown
-    others.sort(key=lambda one: (one.severity != "reason", not one.operations))
-    for one in others[:MOST]:
+        findings = [finding for finding in findings if finding.topic != UNJUDGED]
+    # Reasons come first, and among them those that name operations.
+    findings.sort(key=lambda finding: (finding.severity != "reason", not finding.operations))
+    for finding in findings[:MOST]:
         # The last line may be advice, which may be code.
-        end = "" if one.text.endswith(".") or "\n" in one.text else "."
-        yield replace(one, text=f"{one.text}{end}")
-    if others[MOST:]:
+        end = "" if finding.text.endswith(".") or "\n" in finding.text else "."
+        yield replace(finding, text=f"{finding.text}{end}")
+    if findings[MOST:]:
         yield Finding("More reasons are in results.edn.", severity="note")
 
 
 def never_ok(record: Record) -> Iterator[Finding]:
     """Operations of a kind were never ok, or fewer were ok than --availability asks for."""
     events = clients(record.history)
-    was_ok, kinds = {op.f for op in events if op.type == "ok"}, {op.f for op in events}
+    ok_kinds, kinds = {op.f for op in events if op.type == "ok"}, {op.f for op in events}
     if record.facts.early or (
         record.options.is_small and get(record.results, "stats", "valid?") is True
     ):
         return
-    for f in sorted(kinds - was_ok - record.workload.spared) if was_ok or len(kinds) == 1 else [""]:
-        own, which = [op for op in events if f in ("", op.f)], f"{f} operation".strip()
-        calls = (record.last_call_of(op) for op in own if op.type in ("fail", "info"))
-        asked = next((call.request for call in calls if call and call.request.content), None)
-        reply = asked and f"{wanted(asked.content, record.options.workload)}, to {asked.shown}"
-        so = "was ok, so the test cannot be valid" if record.facts.end else "has been ok yet"
+    if ok_kinds or len(kinds) == 1:
+        failed_kinds = sorted(kinds - ok_kinds - record.workload.spared)
+    else:
+        failed_kinds = [""]  # one finding for all kinds
+    for f in failed_kinds:
+        ops, subject = [op for op in events if f in ("", op.f)], f"{f} operation".strip()
+        calls = (record.last_call_of(op) for op in ops if op.type in ("fail", "info"))
+        request = next((call.request for call in calls if call and call.request.content), None)
+        remedy = ""
+        if request:
+            remedy = f"{wanted(request.content, record.options.workload)}, to {request.shown}"
+        claim = "was ok, so the test cannot be valid" if record.facts.end else "has been ok yet"
         yield Finding(
-            f"No {which} {so}: {_ends(record, own)}.",
-            reply or "", "reason", operations=tuple(op.index for op in own[:2]),
+            f"No {subject} {claim}: {_ends(record, ops)}.",
+            remedy, "reason", operations=tuple(op.index for op in ops[:2]),
         )  # fmt: skip
-    if was_ok and record.results and get(record.results, "availability", "valid?") is not True:
+    if ok_kinds and record.results and get(record.results, "availability", "valid?") is not True:
         part = get(record.results, "availability", "ok-fraction") or 0
         yield Finding(
             f"Only {part:.1%} of the operations were ok, too few for --availability: "
-            f"{_ends(record, events)}.", _open(events), "reason",
+            f"{_ends(record, events)}.", _advice_on_codes(events), "reason",
         )  # fmt: skip
 
 
@@ -88,11 +95,11 @@ def none_yet(record: Record) -> str:
     Returns "" if it is too early to tell: a right node may refuse the first ones.
     """
     events = clients(record.history)
-    was_ok = {op.f for op in events if op.type == "ok"} | record.workload.spared
-    bad = [op for op in events if op.type in ("fail", "info") and not _is_of_data(op)]
+    ok_kinds = {op.f for op in events if op.type == "ok"} | record.workload.spared
+    failures = [op for op in events if op.type in ("fail", "info") and not _is_of_data(op)]
     if record.options.nemesis or record.history[-1].time < record.facts.start + PATIENCE:
-        bad = [op for op in bad if op.error == MALFORMED]
-    count = max(Counter(op.f for op in bad if op.f not in was_ok).values(), default=0)
+        failures = [op for op in failures if op.error == MALFORMED]
+    count = max(Counter(op.f for op in failures if op.f not in ok_kinds).values(), default=0)
     return "\n".join(map(str, never_ok(record))) if count >= FEW else ""
 
 
@@ -104,65 +111,67 @@ def _is_of_data(op: Op) -> bool:
 def not_ok(record: Record) -> Iterator[Finding]:
     """Many operations were not ok, and not because of the data."""
     events = clients(record.history)
-    ended = [op for op in events if op.type != "invoke"]
-    own = [op for op in ended if op.type != "ok" and not _is_of_data(op)]
-    is_told = not get(record.results, "stats", "valid?") or not get(
-        record.results, "availability", "valid?"
-    )
-    if not (record.facts.early or record.options.is_small or is_told) and (
-        len(own) > MANY * len(ended)
-    ):
-        text = f"{len(own):,} of {len(ended):,} operations got no good reply: {_ends(record, own)}."
-        yield Finding(text, _open(own), "note")
+    completions = [op for op in events if op.type != "invoke"]
+    failures = [op for op in completions if op.type != "ok" and not _is_of_data(op)]
+    if record.facts.early or record.options.is_small:
+        return
+    if not all(get(record.results, part, "valid?") for part in ("stats", "availability")):
+        return  # `never_ok` says it
+    if len(failures) > MANY * len(completions):
+        share = f"{len(failures):,} of {len(completions):,}"
+        text = f"{share} operations got no good reply: {_ends(record, failures)}."
+        yield Finding(text, _advice_on_codes(failures), "note")
 
 
-def _open(events: Sequence[Op]) -> str:
+def _advice_on_codes(events: Sequence[Op]) -> str:
     """Says which codes to use, if nodes sent codes that Maelstrom does not define."""
-    unknown = Keyword("unknown")
-    if not any(isinstance(op.error, list) and op.error[:1] == [unknown] for op in events):
+    undefined_code = Keyword("unknown")
+    if not any(isinstance(op.error, list) and op.error[:1] == [undefined_code] for op in events):
         return ""
-    known = ", ".join(f"{code} ({name})" for code, (name, is_definite) in ERRORS.items()
+    codes = ", ".join(f"{code} ({name})" for code, (name, is_definite) in ERRORS.items()
                       if is_definite and code >= 11)  # fmt: skip
-    return f"After such a code an operation may have been done. These codes exclude that: {known}"
+    return f"After such a code an operation may have been done. These codes exclude that: {codes}"
 
 
 def _ends(record: Record, events: Sequence[Op]) -> str:
     """Says how the operations ended that were not ok: the most common ends first."""
-    found, first = Counter[str](), dict[str, str]()  # of the ends that differ only in numbers
+    # Ends that differ only in numbers count as one, in the words of the first.
+    counts, wordings = Counter[str](), dict[str, str]()
     for op in events:
         if op.type in ("fail", "info"):
-            call, how = record.last_call_of(op), "got a malformed reply"
+            call, end = record.last_call_of(op), "got a malformed reply"
             if op.error in TIMED_OUT:
-                how = f"got no reply within {record.options.timeout:g} s"
+                end = f"got no reply within {record.options.timeout:g} s"
             elif call and call.reply and call.reply.type == "error":
-                how = f"got {told(call.reply.content)}"
-            found[first.setdefault(re.sub(r"\d+", "0", how), how)] += 1
-    kinds = [f"{count:,} of {found.total():,} {how}" for how, count in found.most_common(MOST_ENDS)]
-    return ", ".join([*kinds, "..."] if len(found) > MOST_ENDS else kinds) or "none has ended"
+                end = f"got {_describe_error(call.reply.content)}"
+            counts[wordings.setdefault(re.sub(r"\d+", "0", end), end)] += 1
+    total = counts.total()
+    kinds = [f"{count:,} of {total:,} {end}" for end, count in counts.most_common(MOST_ENDS)]
+    return ", ".join([*kinds, "..."] if len(counts) > MOST_ENDS else kinds) or "none has ended"
 
 
-def told(error: Body) -> str:
+def _describe_error(error: Body) -> str:
     """Names an error: the error 20 (key-does-not-exist), "not found"."""
     code = error.get("code")
     name = f" ({ERRORS[code][0]})" if type(code) is int and code in ERRORS else ""
-    if type(code) is int and code < OWN and not name:
+    if type(code) is int and code < FIRST_CUSTOM_CODE and not name:
         name = ", which Maelstrom does not define"
     return f"the error {shown(code)}{name}, {shown(error.get('text'))}"
 
 
 def whose_clients(record: Record) -> Iterator[Finding]:
     """Names the clients of the processes in the reasons, as messages do, and their nodes."""
-    named = {index for one in record.facts.judged for index in one.operations}
-    found = {int(op.process): f"{record.client_of(op)} of {record.options.node_of(int(op.process))}"
-             for op in record.history if op.index in named}  # fmt: skip
-    if found and record.options.node_count > 1:
-        order = sorted(found)[:MOST_NAMED]
-        text = ", ".join(f"process {process} is client {found[process]}" for process in order)
+    indices = {index for finding in record.facts.judged for index in finding.operations}
+    names = {int(op.process): f"{record.client_of(op)} of {record.options.node_of(int(op.process))}"
+             for op in record.history if op.index in indices}  # fmt: skip
+    if names and record.options.node_count > 1:
+        processes = sorted(names)[:MOST_NAMED]
+        text = ", ".join(f"process {process} is client {names[process]}" for process in processes)
         yield Finding(f"P{text[1:]}.", severity="reason")
 
 
-def kept(results: Results) -> list[Finding]:
-    """Returns the findings in the results of a run that lacks files, as one of Maelstrom's does."""
-    own = get(results, "findings") or ()
-    found = [Finding(**{key.name: value for key, value in one.items()}) for one in own]
-    return found or [*map(Finding, invalid_parts(results))]
+def from_results(results: Results) -> list[Finding]:
+    """Returns the findings in the results of a run that lacks files, such as Maelstrom's."""
+    entries = get(results, "findings") or ()
+    findings = [Finding(**{key.name: value for key, value in entry.items()}) for entry in entries]
+    return findings or [*map(Finding, invalid_parts(results))]

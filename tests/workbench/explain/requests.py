@@ -1,4 +1,4 @@
-"""Why requests got no reply: what is certain of those without which a run fails."""
+"""Explains why requests that a run needed got no reply, as far as its record proves it."""
 
 from __future__ import annotations
 
@@ -27,44 +27,47 @@ FLUSH = (
 
 def before_init(record: Record) -> Iterator[Finding]:
     """A node that did not answer its init had got another message before it."""
-    own = [one for one in record.messages if one.dest == record.facts.node]
-    init = next((one for one in own if one.type == "init" and record.is_client(one.src)), None)
+    inbox = [message for message in record.messages if message.dest == record.facts.node]
+    inits = (message for message in inbox if message.type == "init")
+    init = next((message for message in inits if record.is_client(message.src)), None)
     if not init or record.calls[init.id].reply:
         return
-    until = init.received[0] if init.received else math.inf
-    if early := next((one for one in own if one.received and one.received[0] < until), None):
+    init_time = init.received[0] if init.received else math.inf
+    arrivals = (message for message in inbox if message.received)
+    if message := next((message for message in arrivals if message.received[0] < init_time), None):
         yield Finding(
-            f"Before its init, {early.dest} got this message from {early.src}: {early.shown}",
+            f"Before its init, {message.dest} got this message from {message.src}: {message.shown}",
             "The real Maelstrom does that, too: until init comes, a node must keep such messages, "
             "or ignore them",
-            node=early.dest, time=early.received[0], messages=(early.id,),
+            node=message.dest, time=message.received[0], messages=(message.id,),
         )  # fmt: skip
 
 
 def unknown_to_a_service(record: Record) -> Iterator[Finding]:
     """A node sends a service a request that this service does not answer."""
-    for one in record.messages:
-        if one.dest in TYPES and one.type not in TYPES[one.dest]:
+    for request in record.messages:
+        if request.dest in TYPES and request.type not in TYPES[request.dest]:
             yield Finding(
-                f'{one.dest} does not answer a request of the type "{one.type}", which came from '
-                f"{one.src}: it knows {', '.join(TYPES[one.dest])}",
-                node=one.src, time=one.sent, messages=(one.id,), topic=f"{one.dest} {one.type}",
+                f'{request.dest} does not answer a request of the type "{request.type}", which '
+                f"came from {request.src}: it knows {', '.join(TYPES[request.dest])}",
+                node=request.src, time=request.sent, messages=(request.id,),
+                topic=f"{request.dest} {request.type}",
             )  # fmt: skip
 
 
 def other_type(record: Record) -> Iterator[Finding]:
     """A cas in a service expects "3", a string, where the value is the integer 3."""
     for call in record.calls.values():
-        asked, reply = call.request, call.reply
-        if asked.dest in TYPES and reply and reply.type == "error":
-            found = ANOTHER.fullmatch(str(reply.content.get("text")))
-            value, expected = found.groups() if found else ("", "")
+        request, reply = call.request, call.reply
+        if request.dest in TYPES and reply and reply.type == "error":
+            match = ANOTHER.fullmatch(str(reply.content.get("text")))
+            value, expected = match.groups() if match else ("", "")
             number = value.strip('"')
             if value != expected and number == expected.strip('"') and number.isdecimal():
                 yield Finding(
-                    f"{asked.src} sent {asked.dest} a cas from {expected}, but the value is "
+                    f"{request.src} sent {request.dest} a cas from {expected}, but the value is "
                     f"{value}: a string never equals a number",
-                    node=asked.src, time=asked.sent, messages=(asked.id, reply.id),
+                    node=request.src, time=request.sent, messages=(request.id, reply.id),
                     topic="other type",
                 )  # fmt: skip
 
@@ -72,22 +75,23 @@ def other_type(record: Record) -> Iterator[Finding]:
 def unknown_to_a_node(record: Record) -> Iterator[Finding]:
     """A node answers a request of another one with the error 10, not-supported."""
     for call in record.calls.values():
-        asked, reply = call.request, call.reply
-        is_internal = record.is_node(asked.src) and record.is_node(asked.dest)
+        request, reply = call.request, call.reply
+        is_internal = record.is_node(request.src) and record.is_node(request.dest)
         if is_internal and reply and reply.type == "error" and reply.content.get("code") == 10:
             yield Finding(
-                f"{asked.dest} answered {asked.type}, which came from {asked.src}, with "
+                f"{request.dest} answered {request.type}, which came from {request.src}, with "
                 f"the error 10, {shown(reply.content.get('text'))}",
-                severity="note", node=asked.dest, time=reply.sent, messages=(asked.id, reply.id),
-                topic=f"unknown {asked.type}",
+                severity="note", node=request.dest, time=reply.sent,
+                messages=(request.id, reply.id), topic=f"unknown {request.type}",
             )  # fmt: skip
 
 
 def unanswered(record: Record) -> Iterator[Finding]:
     """Says what became of each request that the run needed, and that got no reply in time."""
-    for late, call in _needed(record):
-        if one := next(filter(None, (look(record, late, call) for look in FATES)), None):
-            yield one
+    for timeout, call in _needed(record):
+        findings = (fate(record, timeout, call) for fate in FATES)
+        if finding := next(filter(None, findings), None):
+            yield finding
 
 
 def _needed(record: Record) -> Iterator[tuple[Unanswered, Call]]:
@@ -95,145 +99,153 @@ def _needed(record: Record) -> Iterator[tuple[Unanswered, Call]]:
 
     In a whole run they are those of operations that were never ok, and the last reads.
     """
-    late = {call.request.id: (late, call) for late, call in record.unanswered}
-    events = clients(record.history)
-    was_ok = {op.f for op in events if op.type == "ok"}
+    timeouts = {call.request.id: (timeout, call) for timeout, call in record.unanswered}
     if record.facts.early:
-        yield from late.values()
-    for op in events if not record.facts.early else ():
-        if op.type in ("fail", "info") and (op.f not in was_ok or op.extra("final?")):
-            last = record.last_call_of(op)
-            if last and last.request.id in late:
-                yield late[last.request.id]
+        yield from timeouts.values()
+        return
+    events = clients(record.history)
+    ok_kinds = {op.f for op in events if op.type == "ok"}
+    for op in events:
+        if op.type in ("fail", "info") and (op.f not in ok_kinds or op.extra("final?")):
+            last_call = record.last_call_of(op)
+            if last_call and last_call.request.id in timeouts:
+                yield timeouts[last_call.request.id]
 
 
-# The possible fates of a request: the first one that is proven is told
+# The possible fates of a request: only the first one that is proven is reported
 
 
-def _mismatched(record: Record, late: Unanswered, call: Call) -> Finding | None:
+def _mismatched(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
     """A reply has no in_reply_to, or a wrong one, or goes to the node itself."""
-    asked = call.request
-    for one in record.sent_by(asked.dest, asked.sent, late.time):
-        id = one.in_reply_to
-        if one.dest == asked.src and not (type(id) is int and 0 < id <= asked.msg_id):
-            found = f"is {shown(id)}" if "in_reply_to" in one.content else "is missing"
-            what = f"{one.dest} a message whose in_reply_to {found}; in a reply it must be "
-            what += f"{asked.msg_id} (an integer), the msg_id"
-            other = renamed(["in_reply_to"], one.content)
-        elif (one.dest, id, one.type) == (asked.dest, asked.msg_id, f"{asked.type}_ok") and (
-            one.id not in record.asked  # else the node has sent itself a request, too
+    request = call.request
+    for message in record.sent_by(request.dest, request.sent, timeout.time):
+        id = message.in_reply_to
+        is_addressed_to_itself = (message.dest, id) == (request.dest, request.msg_id)
+        if message.dest == request.src and not (type(id) is int and 0 < id <= request.msg_id):
+            defect = f"is {shown(id)}" if "in_reply_to" in message.content else "is missing"
+            mistake = f"{message.dest} a message whose in_reply_to {defect}; in a reply it must be "
+            mistake += f"{request.msg_id} (an integer), the msg_id"
+            advice = renamed(["in_reply_to"], message.content)
+        elif is_addressed_to_itself and message.type == f"{request.type}_ok" and (
+            message.id not in record.asked  # else the node has sent itself a request, too
         ):
-            what, other = f'itself a reply; its dest must be "{asked.src}", the src', ""
+            mistake, advice = f'itself a reply; its dest must be "{request.src}", the src', ""
         else:
             continue
-        text = f"{asked.dest} sent {what} of the request{other}: {one.shown}"
-        topic = f"{asked.dest} mismatched"
-        return Finding(text, node=asked.dest, time=one.sent, messages=(one.id,), topic=topic)
+        text = f"{request.dest} sent {mistake} of the request{advice}: {message.shown}"
+        topic = f"{request.dest} mismatched"
+        return Finding(
+            text, node=request.dest, time=message.sent, messages=(message.id,), topic=topic
+        )
     return None
 
 
-def _unsent(record: Record, late: Unanswered, call: Call) -> Finding | None:
+def _unsent(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
     """The node printed a reply without a newline at its end, has closed its stdout, or is mute."""
-    asked, node = call.request, call.request.dest
-    pipes = late.pipes[node]
+    request, node = call.request, call.request.dest
+    pipes = timeout.pipes[node]
     if pipes.unended:
         size = f"{pipes.unended:,} byte{'s' * (pipes.unended > 1)}"
         why = f"{node} printed {size} on stdout without a newline at their end: {pipes.rest}"
         remedy = "end each message with a newline"
     elif pipes.is_closed:
         why, remedy = f"{node} closed its stdout, so no reply can come", "keep it open"
-    elif asked.type == "init" and not (
+    elif request.type == "init" and not (
         pipes.deaf_since is not None  # `_deaf` tells it
-        or record.sent_by(node, asked.sent, late.time)
+        or record.sent_by(node, request.sent, timeout.time)
         or f"{node} src" in record.facts.live  # it sent under other names
     ):
         why = f"nothing has come from its stdout. Answer init, and flush stdout {FLUSH}"
-        remedy = wanted(asked.content)
+        remedy = wanted(request.content)
     else:
         return None
     text = f"A request to {node} was not answered: {why}"
-    return Finding(text, remedy, node=node, time=late.time, topic=node)
+    return Finding(text, remedy, node=node, time=timeout.time, topic=node)
 
 
-def _deaf(record: Record, late: Unanswered, call: Call) -> Finding | None:
-    """The node has read nothing since the request came. If it asked others, they are told."""
-    asked, node, texts = call.request, call.request.dest, dict[str, str]()
-    came = asked.received[0] if asked.received else late.time
-    while node in late.pipes and node not in texts:
-        since = late.pipes[node].deaf_since
-        if since is None or since > came + LOOKED_AT or _stop(record, node, came, late.time):
+def _deaf(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
+    """The node has read nothing since the request came. Names the nodes it waits for, too."""
+    request, node, texts = call.request, call.request.dest, dict[str, str]()
+    arrival = request.received[0] if request.received else timeout.time
+    while node in timeout.pipes and node not in texts:
+        since = timeout.pipes[node].deaf_since
+        if since is None or since > arrival + LOOKED_AT:
+            break
+        if _stop(record, node, arrival, timeout.time):
             break
         texts[node] = f"{node} has read nothing from its stdin since {since / SECOND:.1f} s"
-        sent = record.sent_by(node, 0, late.time)
-        its = record.calls.get(sent[-1].id) if sent else None
-        if not its or abs(its.request.sent - since) > LOOKED_AT:
+        messages = record.sent_by(node, 0, timeout.time)
+        last_call = record.calls.get(messages[-1].id) if messages else None
+        if not last_call or abs(last_call.request.sent - since) > LOOKED_AT:
             break
-        texts[node] += f", when it had sent {its.request.dest} {its.request.shown}"
-        if its.is_answered(late.time):
-            texts[node] += f", which {its.request.dest} has answered"
+        texts[node] += f", when it had sent {last_call.request.dest} {last_call.request.shown}"
+        if last_call.is_answered(timeout.time):
+            texts[node] += f", which {last_call.request.dest} has answered"
             break
-        node = its.request.dest
+        node = last_call.request.dest
     if not texts:
         return None
-    text = f"{asked.dest} did not answer {asked.shown} in time: {'; '.join(texts.values())}"
+    text = f"{request.dest} did not answer {request.shown} in time: {'; '.join(texts.values())}"
     remedy = "to get a reply, a node must go on reading" if ", when it had" in text else ""
-    if asked.type == "init":
+    if request.type == "init":
         remedy = "if it is still starting: let it start faster, or start fewer nodes"
-    ids, topic = (asked.id,), f"{asked.dest} deaf"
-    return Finding(text, remedy, node=asked.dest, time=asked.sent, messages=ids, topic=topic)
+    ids, topic = (request.id,), f"{request.dest} deaf"
+    return Finding(text, remedy, node=request.dest, time=request.sent, messages=ids, topic=topic)
 
 
-def _silent(record: Record, late: Unanswered, call: Call) -> Finding | None:
+def _silent(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
     """The node got the reply to a request of its own, and has sent nothing since."""
-    asked, node = call.request, call.request.dest
-    sent = record.sent_by(node, asked.sent, late.time)
-    last = record.calls.get(sent[-1].id) if sent else None
-    came = asked.received[0] if asked.received else math.inf  # it may have been down
-    if came > late.time - LOOKED_AT or _stop(record, node, asked.sent, late.time):
+    request, node = call.request, call.request.dest
+    messages = record.sent_by(node, request.sent, timeout.time)
+    last_call = record.calls.get(messages[-1].id) if messages else None
+    arrival = request.received[0] if request.received else math.inf  # it may have been down
+    if arrival > timeout.time - LOOKED_AT or _stop(record, node, request.sent, timeout.time):
         return None
-    if not last or not last.reply or not last.is_answered(late.time - LOOKED_AT):
+    if not last_call or not last_call.reply or not last_call.is_answered(timeout.time - LOOKED_AT):
         return None
-    reply = last.reply
+    reply = last_call.reply
     text = (
-        f"{node} did not answer {asked.shown} in time: it got {reply.shown} from {reply.src} at "
+        f"{node} did not answer {request.shown} in time: it got {reply.shown} from {reply.src} at "
         f"{reply.received[0] / SECOND:.2f} s, and had sent nothing more by then"
     )
-    remedy = f"send {asked.type}_ok; if it still waits: go on handling what comes on stdin"
-    ids = asked.id, last.request.id, reply.id
-    return Finding(text, remedy, node=node, time=asked.sent, messages=ids, topic=f"{node} silent")
+    remedy = f"send {request.type}_ok; if it still waits: go on handling what comes on stdin"
+    ids = request.id, last_call.request.id, reply.id
+    topic = f"{node} silent"
+    return Finding(text, remedy, node=node, time=request.sent, messages=ids, topic=topic)
 
 
-def _stopped(record: Record, late: Unanswered, call: Call) -> Finding | None:
+def _stopped(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
     """The request had not reached the node, or the node was killed or paused meanwhile.
 
     That says nothing about why a run ended early.
     """
-    asked, node = call.request, call.request.dest
+    request, node = call.request, call.request.dest
     if record.facts.early:
         return None
-    if asked.lost:
-        text = f"{node} was down, and did not get {asked.shown}"
-    elif not asked.received or asked.received[0] > late.time:
-        text = f"{node} had not yet got {asked.shown} when its client gave up"
-    elif stop := _stop(record, node, asked.received[0], late.time):
+    if request.lost:
+        text = f"{node} was down, and did not get {request.shown}"
+    elif not request.received or request.received[0] > timeout.time:
+        text = f"{node} had not yet got {request.shown} when its client gave up"
+    elif stop := _stop(record, node, request.received[0], timeout.time):
         time, change = stop
-        text = f"{node} was {change} at {time / SECOND:.2f} s, before it had answered {asked.shown}"
+        moment = f"{time / SECOND:.2f} s"
+        text = f"{node} was {change} at {moment}, before it had answered {request.shown}"
     else:
         return None
     topic = re.sub(r"\d+|\{.*", "0", text)
-    return Finding(text, node=node, time=asked.sent, messages=(asked.id,), topic=topic)
+    return Finding(text, node=node, time=request.sent, messages=(request.id,), topic=topic)
 
 
 def _stop(record: Record, node: str, start: int, end: int) -> tuple[int, str] | None:
-    """Returns when a node was killed or paused in this time, or was so at its start, and which."""
-    found = None
+    """Returns the time and kind of the first kill or pause in effect between `start` and `end`."""
+    stop = None
     for time, name, change in life.changes(record.history):
         if name == node and time <= end:
             if change in ("killed", "paused"):
-                found = found or (time, change)
+                stop = stop or (time, change)
             elif time < start:
-                found = None
-    return found
+                stop = None
+    return stop
 
 
 FATES: tuple[Callable[[Record, Unanswered, Call], Finding | None], ...] = (

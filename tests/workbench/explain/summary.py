@@ -14,36 +14,37 @@ HEADS = ("", "operations", "ok", "failed", "unknown", "median", "p95", "max")
 PARTS = (0.5, 0.95, 1)  # quantiles of the latencies: median, p95, max
 
 
-def quantile(ordered: Sequence[float], part: float) -> float:
+def quantile(sorted_numbers: Sequence[float], part: float) -> float:
     """Returns a quantile of sorted numbers: the smallest that a `part` of them does not exceed."""
-    return ordered[max(0, math.ceil(part * len(ordered)) - 1)]
+    return sorted_numbers[max(0, math.ceil(part * len(sorted_numbers)) - 1)]
 
 
 def summary(history: Sequence[Op], results: Results) -> list[str]:
     """Returns the lines of the table; none if no operation completed."""
-    done = operations(clients(history))
+    ops = operations(clients(history))
     if not get(results, "stats", "count"):
         return []
-    rows = table(done)
+    rows = table(ops)
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     share = get(results, "availability", "ok-fraction")
     messages = get(results, "net", "servers", "msgs-per-op")
-    between = f"{messages:,.2f} messages between servers for an operation{_stable(results)}."
+    latencies = _stable_latencies(results)
+    traffic = f"{messages:,.2f} messages between servers for an operation{latencies}."
     return [
         *("  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
           for name, *cells in rows),
         f"{share:.1%} of the operations were ok. The latencies are of ok operations, in ms.",
-        *([between] if messages else []),
+        *([traffic] if messages else []),
     ]  # fmt: skip
 
 
-def table(done: Iterable[Operation]) -> list[list[str]]:
+def table(all_ops: Iterable[Operation]) -> list[list[str]]:
     """Counts operations by kind and outcome, with the latencies of those that were ok.
 
     Operations that were in flight at the end count as unknown.
     """
     kinds: dict[str, list[Operation]] = defaultdict(list)
-    for op in done:
+    for op in all_ops:
         kinds[op.f].append(op)
     rows = sorted(kinds.items())
     if len(rows) > 1:
@@ -51,14 +52,14 @@ def table(done: Iterable[Operation]) -> list[list[str]]:
     cells = [[*HEADS]]
     for name, ops in rows:
         count = Counter(op.type for op in ops)
-        took = sorted(op.took for op in ops if op.type == "ok")
+        latencies = sorted(op.took for op in ops if op.type == "ok")
         numbers = [len(ops), *(count[type] for type in OUTCOMES)]
-        times = [milliseconds(quantile(took, part)) if took else "-" for part in PARTS]
+        times = [milliseconds(quantile(latencies, part)) if latencies else "-" for part in PARTS]
         cells.append([name, *(f"{number:,}" for number in numbers), *times])
     return cells
 
 
-def _stable(results: Results) -> str:
+def _stable_latencies(results: Results) -> str:
     """Names the stable latencies of broadcast and g-set, in ms, which a challenge limits.
 
     If elements are lost, the latencies of the others would look like a slow spreading.

@@ -1,7 +1,7 @@
 """`./maelstrom report`: writes report.html, the page of a run, without scripts.
 
 It shows the verdict and its reasons, the workload's figures, faults, roles, latencies and rate,
-messages, the operations of each process, and the run's files. What a run lacks is left out.
+messages, the operations of each process, and the run's files. Empty sections are left out.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from ..summary import table
 from . import charts
 from .charts import seconds
 from .diagram import CLIENTS, diagram
-from .window import Said, Window, natural
+from .window import LogLine, Window, natural
 
 NAME = "report.html"
 LONG = 4_000  # characters shown of a reason
@@ -37,9 +37,9 @@ FIRST, REASONS = 3, 30  # reasons shown at once, and when the reader asks for mo
 PICTURES = 10  # drawings shown; the others are linked
 FILES = 30  # linked of each folder
 MOST = 60  # messages drawn of a failure
-MOST_WEIGHED = 100_000  # messages of a run of which those are chosen
+MOST_WEIGHED = 100_000  # a run with more messages is too long to choose those of its failure
 COLOURS = {"warning": "unknown", "note": "unfinished"}  # of findings that fail no test
-NAME_LENGTH = 99  # of a rule, whose page `make why` writes
+NAME_LENGTH = 99  # characters of a rule's name, whose page `make why` writes
 STYLE = (Path(__file__).parent / "page.css").read_text("utf-8")
 
 
@@ -48,9 +48,9 @@ def main(argv: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="maelstrom report", description="Writes report.html.")
     parser.add_argument("folders", metavar="DIR", nargs="*", default=["store/latest"],
                         help="folder of a run; default: store/latest")  # fmt: skip
-    for name, which in ("--from", "start"), ("--to", "end"):
-        told = f"{which} of the stretch of time to draw in detail, in seconds"
-        parser.add_argument(name, metavar="S", type=amount, dest=which, help=told)
+    for name, bound in ("--from", "start"), ("--to", "end"):
+        help_text = f"{bound} of the stretch of time to draw in detail, in seconds"
+        parser.add_argument(name, metavar="S", type=amount, dest=bound, help=help_text)
     args = parser.parse_args(argv)
     if args.end is not None and args.end <= (args.start or 0):
         parser.error("--to must be later than --from")
@@ -78,15 +78,18 @@ def draw(
 def html(window: Window) -> str:
     record, folder = window.record, window.record.folder.resolve()
     title = f"{folder.parent.name} {store.began(folder.name)}"
-    small, why = "\n".join(_small(record)), "\n".join(_reasons(window))
-    if small and why:
-        serious = (one.text for one in window.findings if one.severity in ("cause", "reason"))
-        first = shorten(next(serious, "it was valid"), LONG)
-        why = tag("details", tag("summary", f"The whole run: {escape(first)}") + why)
-    drawn, is_first = "\n".join(_traffic(window)), record.valid is False and not small
+    small_run, why = "\n".join(_small_run(record)), "\n".join(_reasons(window))
+    if small_run and why:
+        reasons = (finding.text for finding in window.findings
+                   if finding.severity in ("cause", "reason"))  # fmt: skip
+        headline = shorten(next(reasons, "it was valid"), LONG)
+        why = tag("details", tag("summary", f"The whole run: {escape(headline)}") + why)
+    traffic = "\n".join(_traffic(window))
+    is_traffic_first = record.valid is False and not small_run
+    traffic_above, traffic_below = (traffic, "") if is_traffic_first else ("", traffic)
     return document(title, "\n".join([
-        *_verdict(record, title), small, why, drawn * is_first, *_figures(window),
-        *_overview(window), drawn * (not is_first), *_processes(window), *_files(record.folder),
+        *_verdict(record, title), small_run, why, traffic_above, *_figures(window),
+        *_overview(window), traffic_below, *_processes(window), *_files(record.folder),
     ]))  # fmt: skip
 
 
@@ -104,71 +107,73 @@ def document(title: str, body: str) -> str:
 def _verdict(record: Record, title: str) -> Iterator[str]:
     word = VERDICTS[record.valid]
     is_odd = record.valid and (record.folder / store.SMALL).exists()
-    but = ", but a small run fails" if is_odd else ""
-    badge = tag("b", word + but, class_="unknown" if but else word)
+    caveat = ", but a small run fails" if is_odd else ""
+    badge = tag("b", word + caveat, class_="unknown" if caveat else word)
     yield tag("h1", f"{badge} {escape(title)}")
     if command := store.command(record.folder):
         yield tag("p", tag("code", escape(command)))
 
 
 def _reasons(window: Window) -> Iterator[str]:
-    valid, faulty = window.record.valid, window.record.faulty.items()
+    valid, faulty_files = window.record.valid, window.record.faulty.items()
     kinds = ("cause", "reason", "warning") if valid is False else ("cause", "reason")
-    serious = [one for one in window.findings if one.severity in kinds]
-    others = [_finding(window, one) for one in window.findings if one not in serious]
-    others += [tag("li", escape(f"{name} cannot be read: {why}"), class_="unknown")
-               for name, why in faulty if why]  # fmt: skip
-    reasons = [_finding(window, one) for one in serious[:REASONS]]
+    main_findings = [finding for finding in window.findings if finding.severity in kinds]
+    other_findings = [finding for finding in window.findings if finding not in main_findings]
+    remark_items = [_finding(window, finding) for finding in other_findings]
+    remark_items += [tag("li", escape(f"{name} cannot be read: {why}"), class_="unknown")
+                     for name, why in faulty_files if why]  # fmt: skip
+    reasons = [_finding(window, finding) for finding in main_findings[:REASONS]]
     if reasons:
         colour = "invalid" if valid is False else "unknown"  # no green bar beside a remark
         yield tag("ul", "".join(reasons[:FIRST]), class_=f"why {colour}")
     if reasons[FIRST:]:
         more = tag("ul", "".join(reasons[FIRST:]), class_=f"why {colour}")
         yield tag("details", tag("summary", "More reasons") + more)
-    if others:
-        yield tag("ul", "".join(others), class_="why")
+    if remark_items:
+        yield tag("ul", "".join(remark_items), class_="why")
     if store.drawings(window.record.folder):
         yield tag("p", tag("a", "The drawings below show why.", href="#drawings"))
 
 
-def _small(record: Record) -> Iterator[str]:
+def _small_run(record: Record) -> Iterator[str]:
     """Draws the small run that fails."""
     folder = record.folder / store.SMALL
-    small = Record.read(folder) if folder.exists() else None
-    if not small or small.faulty:  # another version may have written it
+    small_run = Record.read(folder) if folder.exists() else None
+    if not small_run or small_run.faulty:  # another version may have written it
         return
     yield tag("h2", f"A small run that {'' if record.valid else 'also '}fails")
-    yield tag("p", escape(contradiction.sentence(small)), style="white-space: pre-line")
-    yield _failure(Window(small, []))
+    yield tag("p", escape(contradiction.sentence(small_run)), style="white-space: pre-line")
+    yield _failure(Window(small_run, []))
     yield tag("p", tag("code", escape(store.command(folder))), class_="note")
 
 
 def _failure(window: Window) -> str:
     """Draws how a run failed, without what its nodes repeat.
 
-    Of many messages, those are drawn that have most in common with the contradiction.
+    If there are many messages, it draws those that have most in common with the contradiction.
     """
     record = window.record
-    exchanges, marked = chosen(record), contradiction.message_ids(record)
-    weights = {message.id: math.inf if message.id in marked else weight
+    exchanges, marked_ids = chosen(record), contradiction.message_ids(record)
+    weights = {message.id: math.inf if message.id in marked_ids else weight
                for exchange, weight in zip(exchanges, weighed(record, exchanges), strict=True)
                for message in exchange.both}  # fmt: skip
     ids = sorted(weights)
     if len(ids) > MOST:
-        kept = heaviest([weights[id] for id in ids], MOST)
-        ids = [id for place, id in enumerate(ids) if place in kept]
-    drawn = [record.journal[id] for id in ids]
+        places = heaviest([weights[id] for id in ids], MOST)
+        ids = [id for place, id in enumerate(ids) if place in places]
+    messages = [record.journal[id] for id in ids]
     # The nodes are set up before the first message
-    said = [line for line in window.said(drawn) if line.time >= drawn[0].sent]
-    said += [Said(line.time, line.names[0] or CLIENTS, line.text) for line in of_network(record)]
-    return diagram(drawn, said, marked, remarks(record, exchanges))
+    lines = [line for line in window.log_lines(messages) if line.time >= messages[0].sent]
+    for line in of_network(record):
+        lines.append(LogLine(line.time, line.names[0] or CLIENTS, line.text))
+    return diagram(messages, lines, marked_ids, remarks(record, exchanges))
 
 
 def _finding(window: Window, finding: Finding) -> str:
     """Writes a finding, and draws the messages that it names."""
-    named = [window.named_messages[id] for id in finding.messages if id in window.named_messages]
-    drawing = diagram(named) if named else ""
-    text = "Warning: " * (finding.severity == "warning") + str(finding)
+    messages = [window.named_messages[id] for id in finding.messages if id in window.named_messages]
+    drawing = diagram(messages) if messages else ""
+    text = f"Warning: {finding}" if finding.severity == "warning" else str(finding)
     why = window.record.folder.resolve().parents[1] / "why" / f"{finding.topic[:NAME_LENGTH]}.html"
     link = f" {tag('a', 'Why is there this rule?', href=f'../../why/{why.name}')}"
     colour = COLOURS.get(finding.severity, "")
@@ -182,24 +187,24 @@ def _figures(window: Window) -> Iterator[str]:
     if isinstance(messages_per_op, (int, float)):
         figures.append(("Messages per operation", f"{messages_per_op:.2f}"))
     for part, word in (0.5, "Median latency"), (1, "Maximum latency"):
-        stable = get(results, "workload", "stable-latencies", part)
-        if isinstance(stable, (int, float)) and not get(results, "workload", "lost"):
-            figures.append((f"{word} (stable)", f"{stable:,} ms"))
-    if window.done:
-        ok = sum(one.type == "ok" for one in window.done)
-        figures.insert(0, ("Operations", f"{len(window.done):,}"))
-        figures.insert(1, ("Of them ok", f"{ok / len(window.done):.1%}"))
+        latency = get(results, "workload", "stable-latencies", part)
+        if isinstance(latency, (int, float)) and not get(results, "workload", "lost"):
+            figures.append((f"{word} (stable)", f"{latency:,} ms"))
+    if window.operations:
+        ok_count = sum(op.type == "ok" for op in window.operations)
+        figures.insert(0, ("Operations", f"{len(window.operations):,}"))
+        figures.insert(1, ("Of them ok", f"{ok_count / len(window.operations):.1%}"))
     if figures:
         cards = (tag("div", tag("strong", number) + escape(word)) for word, number in figures)
         yield tag("div", "".join(cards), class_="figures")
-    if window.done:
-        head, *rows = table(window.done)
+    if window.operations:
+        head, *rows = table(window.operations)
         lines = [_row("th", head), *(_row("td", row) for row in rows)]
         yield tag("div", tag("table", "".join(lines)), class_="scroll")
-        told = "Latencies are those of ok operations, in ms."
-        if len(window.done) > 2 * charts.MOST:
-            told += " Of each type of operations, a sample and the slowest ones are drawn."
-        yield tag("p", told, class_="note")
+        note = "Latencies are those of ok operations, in ms."
+        if len(window.operations) > 2 * charts.MOST:
+            note += " Of each type of operations, a sample and the slowest ones are drawn."
+        yield tag("p", note, class_="note")
 
 
 def _row(kind: str, cells: list[str]) -> str:
@@ -223,13 +228,13 @@ def _traffic(window: Window) -> Iterator[str]:
     if window.is_whole and contradiction.indices(record) and len(record.messages) <= MOST_WEIGHED:
         yield tag("h2", "The messages that have most to do with the first reason")
         yield _failure(window)
-    elif sent := [message.sent for message in window.drawn]:
-        yield tag("h2", escape(f"Messages from {seconds(sent[0])} to {seconds(sent[-1])}"))
-        yield diagram(window.drawn, window.said(window.drawn))
+    elif times := [message.sent for message in window.drawn_messages]:
+        yield tag("h2", escape(f"Messages from {seconds(times[0])} to {seconds(times[-1])}"))
+        yield diagram(window.drawn_messages, window.log_lines(window.drawn_messages))
 
 
 def _processes(window: Window) -> Iterator[str]:
-    if window.done and window.end > window.start:
+    if window.operations and window.end > window.start:
         chart = charts.processes(window)
         yield tag("h2", "Operations of each process")
         yield chart.legend() + chart.svg(window.faults)
@@ -246,8 +251,8 @@ def _files(folder: Path) -> Iterator[str]:
     yield tag("p", " ".join(_link(folder, path) for path in entries if path.is_file()))
     for entry in entries:
         if entry.is_dir():
-            inner = [str(path) for path in entry.rglob("*") if path.is_file()]
-            paths = [entry, *map(Path, sorted(inner, key=natural)[:FILES])]
+            names = [str(path) for path in entry.rglob("*") if path.is_file()]
+            paths = [entry, *map(Path, sorted(names, key=natural)[:FILES])]
             yield tag("p", " ".join(_link(folder, path) for path in paths))
 
 

@@ -1,4 +1,4 @@
-"""Charts on a time axis, as static SVG. What is under the mouse is told by a <title>.
+"""Charts on a time axis, as static SVG. Tooltips are <title> elements.
 
 Widths are in percent, so a chart fits any screen and its text keeps its size. Heights are in
 pixels.
@@ -18,9 +18,9 @@ from ...files.history import OUTCOMES, Operation, shorten
 from ...judge.drawing import hint, tag
 from .window import Fault, Window
 
-MOST = 500  # in the sample of a type of operations, and in the slowest ones
-SPANS = 1_000  # of roles that are drawn
-BINS = 100  # of the rate
+MOST = 500  # operations of a type in its sample, and among its slowest ones
+SPANS = 1_000  # spans of roles that are drawn
+BINS = 100  # bars in the chart of the rate
 ROWS = 60  # processes shown at a time
 TEXT = 160  # characters of a value in a tooltip
 FLOOR = 0.01  # least latency drawn, in ms
@@ -44,22 +44,22 @@ class Chart:
         part = (time - self.start) / (self.end - self.start)
         return round(100 * min(max(part, 0), 1), 2)
 
-    def row(self, label: str, height: int, told: str = "") -> int:
+    def row(self, label: str, height: int, tooltip: str = "") -> int:
         """Makes room for a row, and returns its top."""
         top, self.height = self.height, self.height + height
-        text = escape(label) + (hint(told) if told else "")
+        text = escape(label) + (hint(tooltip) if tooltip else "")
         self.parts.append(tag("text", text, x=-8, y=top + height / 2 + 4, text_anchor="end"))
         return top
 
     def bar(
-        self, top: float, height: float, start: float, end: float, kind: str, told: str,
+        self, top: float, height: float, start: float, end: float, kind: str, tooltip: str,
         label: str = "",
     ) -> None:  # fmt: skip
         """Draws a bar of a kind. The label is left out of a narrow bar."""
         self.kinds.setdefault(kind.split()[0])
         x, width = self.x(start), max(round(self.x(end) - self.x(start), 2), 0.15)
         place = {"x": f"{x}%", "y": top, "width": f"{width}%", "height": height}
-        self.parts.append(tag("rect", hint(told), **place, class_=kind))
+        self.parts.append(tag("rect", hint(tooltip), **place, class_=kind))
         if label and width >= WIDE:
             middle = f"{x + width / 2:.2f}%"
             text = tag("text", escape(label), x=middle, y=top + height / 2 + 4, class_="on")
@@ -71,31 +71,31 @@ class Chart:
 
     def svg(self, faults: Iterable[Fault]) -> str:
         """Returns the chart and its axis, on the shades of the faults."""
-        behind = []
-        for one in faults:
-            width = f"{self.x(one.end) - self.x(one.start):.2f}%"
-            x = f"{self.x(one.start)}%"
-            behind.append(tag("rect", x=x, width=width, height=self.height, class_="shade"))
+        background = []
+        for fault in faults:
+            width = f"{self.x(fault.end) - self.x(fault.start):.2f}%"
+            x = f"{self.x(fault.start)}%"
+            background.append(tag("rect", x=x, width=width, height=self.height, class_="shade"))
         step = float(f"{(self.end - self.start) / SECOND / 8:.0e}")  # one digit and zeros
         first = math.ceil(self.start / SECOND / step)
         for number in range(first, int(self.end / SECOND / step) + 1):
             x = f"{self.x(number * step * SECOND)}%"
-            behind.append(tag("line", x1=x, x2=x, y1=0, y2=self.height, class_="grid"))
+            background.append(tag("line", x1=x, x2=x, y1=0, y2=self.height, class_="grid"))
             text = f"{round(number * step, 9):g} s"
-            behind.append(tag("text", text, x=x, y=self.height + 15, text_anchor="middle"))
-        drawn = "\n".join([*behind, *self.parts])
-        return tag("div", tag("svg", drawn, height=self.height + 20), class_="chart")
+            background.append(tag("text", text, x=x, y=self.height + 15, text_anchor="middle"))
+        markup = "\n".join([*background, *self.parts])
+        return tag("div", tag("svg", markup, height=self.height + 20), class_="chart")
 
     def legend(self) -> str:
         """Returns the meanings of the colours that the chart has."""
         words = {"leader": "", "candidate": "", "follower": "", "paused": "", "down": ""}
         words |= {"fault": "", **OUTCOMES, "named": "named in the verdict"}
-        shown = [
+        entries = [
             tag("span", tag("i", class_=kind) + (word or kind))
             for kind, word in words.items()
             if kind in self.kinds
         ]
-        return tag("p", " ".join(shown), class_="legend")
+        return tag("p", " ".join(entries), class_="legend")
 
 
 def overview(window: Window) -> Chart:
@@ -105,14 +105,17 @@ def overview(window: Window) -> Chart:
         top = chart.row(name, 22)
         for fault in window.faults:
             if fault.name == name:
-                told = f"{name} from {seconds(fault.start)} to {seconds(fault.end)}"
-                chart.bar(top + 4, 14, fault.start, fault.end, "fault", f"{told}\n{fault.details}")
-    chart.height += 10 * bool(window.faults)
+                tooltip = f"{name} from {seconds(fault.start)} to {seconds(fault.end)}"
+                tooltip += f"\n{fault.details}"
+                chart.bar(top + 4, 14, fault.start, fault.end, "fault", tooltip)
+    if window.faults:
+        chart.height += 10
     _roles(chart, window)
-    chart.height += 10 * bool(window.life)
-    if window.done:
+    if window.life:
+        chart.height += 10
+    if window.operations:
         _latencies(chart, window)
-        _rate(chart, window.done)
+        _rate(chart, window.operations)
     return chart
 
 
@@ -120,103 +123,104 @@ def _roles(chart: Chart, window: Window) -> None:
     nodes = dict.fromkeys(span.node for span in window.life)
     height = 24 if len(nodes) < 10 else 14
     tops = {node: chart.row(node, height) for node in nodes}
-    longest = nlargest(SPANS, window.life, key=lambda span: span.end - span.start)
-    for node, start, end, (state, term, said) in longest:
-        told = f"{node} from {seconds(start)} to {seconds(end)}: {state}"
-        if said:
-            told += f"\nterm {term}: {said}"
+    spans = nlargest(SPANS, window.life, key=lambda span: span.end - span.start)
+    for node, start, end, (state, term, reason) in spans:
+        tooltip = f"{node} from {seconds(start)} to {seconds(end)}: {state}"
+        if reason:
+            tooltip += f"\nterm {term}: {reason}"
         label = f"term {term}" if state == "leader" and height > 20 else ""
-        chart.bar(tops[node] + 2, height - 4, start, end, state, told, label)
+        chart.bar(tops[node] + 2, height - 4, start, end, state, tooltip, label)
 
 
-def drawn(window: Window) -> Iterator[Operation]:
-    """Yields the operations to draw. Of many of a type, these are a sample and the slowest ones."""
+def _operations_to_draw(window: Window) -> Iterator[Operation]:
+    """Yields the operations to draw. If a type has many: a sample, and the slowest ones."""
     for type in OUTCOMES:
-        ones = [one for one in window.done if one.type == type]
-        if len(ones) > 2 * MOST:
-            yield from ones[:: len(ones) // MOST]
-            ones = nlargest(MOST, ones, key=lambda one: one.took)
-        yield from ones
+        ops = [op for op in window.operations if op.type == type]
+        if len(ops) > 2 * MOST:
+            yield from ops[:: len(ops) // MOST]
+            ops = nlargest(MOST, ops, key=lambda op: op.took)
+        yield from ops
 
 
 def _latencies(chart: Chart, window: Window) -> None:
     """Draws a dot for an operation."""
-    slowest = max(one.took for one in window.done) / MILLISECOND
-    decades = max(2, math.ceil(math.log10(max(slowest, FLOOR) / FLOOR)))
+    max_latency = max(op.took for op in window.operations) / MILLISECOND
+    decades = max(2, math.ceil(math.log10(max(max_latency, FLOOR) / FLOOR)))
     chart.row("latency", 20)
     top = chart.row("", 140)
 
-    def y(took: float) -> float:
-        part = math.log10(max(took / MILLISECOND, FLOOR) / FLOOR) / decades
+    def y(latency: float) -> float:
+        part = math.log10(max(latency / MILLISECOND, FLOOR) / FLOOR) / decades
         return round(top + 132 - 126 * part, 1)
 
     for decade in range(decades + 1):
         chart.line(y(FLOOR * 10**decade * MILLISECOND), f"{FLOOR * 10**decade:g} ms")
-    for one in drawn(window):
-        place = {"cx": f"{chart.x(one.start)}%", "cy": y(one.took), "r": 2.2}
-        chart.kinds.setdefault(one.type)
-        chart.parts.append(tag("circle", hint(told_of(one)), **place, class_=one.type))
+    for op in _operations_to_draw(window):
+        place = {"cx": f"{chart.x(op.start)}%", "cy": y(op.took), "r": 2.2}
+        chart.kinds.setdefault(op.type)
+        chart.parts.append(tag("circle", hint(_tooltip(op)), **place, class_=op.type))
 
 
-def _rate(chart: Chart, done: Iterable[Operation]) -> None:
+def _rate(chart: Chart, ops: Iterable[Operation]) -> None:
     """Draws how many operations ended in each part of the time."""
     chart.row("rate", 20)
     top, width = chart.row("", 70), (chart.end - chart.start) / BINS
     bins: dict[int, Counter[str]] = defaultdict(Counter)
-    for one in done:
-        if one.end <= chart.end:
-            bins[min(BINS - 1, int((one.end - chart.start) / width))][one.type] += 1
-    most = max((counts.total() for counts in bins.values()), default=1)
-    chart.line(top + 12, f"{most * SECOND / width:,.0f}/s")
+    for op in ops:
+        if op.end <= chart.end:
+            bins[min(BINS - 1, int((op.end - chart.start) / width))][op.type] += 1
+    peak = max((counts.total() for counts in bins.values()), default=1)
+    chart.line(top + 12, f"{peak * SECOND / width:,.0f}/s")
     for place, counts in sorted(bins.items()):
         start, y = chart.start + width * place, top + 68.0
         for kind, word in OUTCOMES.items():
             if counts[kind]:
-                high = 56 * counts[kind] / most
-                y -= high
-                told = f"{counts[kind] * SECOND / width:,.1f}/s {word} at {seconds(start)}"
-                chart.bar(round(y, 1), round(high, 1), start, start + 0.9 * width, kind, told)
+                height = 56 * counts[kind] / peak
+                y -= height
+                tooltip = f"{counts[kind] * SECOND / width:,.1f}/s {word} at {seconds(start)}"
+                end = start + 0.9 * width
+                chart.bar(round(y, 1), round(height, 1), start, end, kind, tooltip)
 
 
 def processes(window: Window) -> Chart:
     """Draws the operations of each process. A new process takes the row of one that has ended."""
     chart = Chart(window.start, window.end)
-    rows = _rows(window.done)
+    rows = _rows(window.operations)
     row_of = {process: row for row, members in enumerate(rows) for process in members}
     height = 14
     for members in rows[:ROWS]:
         names = ", ".join(map(str, members))
         chart.row(shorten(names, 9), height, f"process {names}")
-    named = {one.start_index for one in window.named}
-    for one in [*drawn(window), *window.named]:
-        if (row := row_of[one.process]) < ROWS:
-            kind = one.type
-            if one.start_index in named:
+    named_indices = {op.start_index for op in window.named_operations}
+    for op in [*_operations_to_draw(window), *window.named_operations]:
+        if (row := row_of[op.process]) < ROWS:
+            kind = op.type
+            if op.start_index in named_indices:
                 chart.kinds.setdefault("named")
                 kind += " named"
-            chart.bar(row * height + 2, height - 4, one.start, one.end, kind, told_of(one))
+            chart.bar(row * height + 2, height - 4, op.start, op.end, kind, _tooltip(op))
     if len(rows) > ROWS:
         chart.row(f"+ {len(rows) - ROWS:,}", height, f"and {len(rows) - ROWS:,} more processes")
     return chart
 
 
-def _rows(done: Iterable[Operation]) -> list[list[int | str]]:
+def _rows(ops: Iterable[Operation]) -> list[list[int | str]]:
     """Places processes on rows: each on the first row whose last process has ended."""
     spans: dict[int | str, tuple[int, int]] = {}
-    for one in done:
-        start, end = spans.get(one.process, (one.start, one.end))
-        spans[one.process] = min(start, one.start), max(end, one.end)
+    for op in ops:
+        start, end = spans.get(op.process, (op.start, op.end))
+        spans[op.process] = min(start, op.start), max(end, op.end)
     rows: list[list[int | str]] = []
     for process, (start, _) in spans.items():
-        free = (row for row in rows if spans[row[-1]][1] <= start)
-        if row := next(free, None):
+        free_rows = (row for row in rows if spans[row[-1]][1] <= start)
+        if row := next(free_rows, None):
             row.append(process)
         else:
             rows.append([process])
     return sorted(rows, key=lambda row: str(row[0]).rjust(20))
 
 
-def told_of(op: Operation) -> str:
+def _tooltip(op: Operation) -> str:
     """Describes an operation in a few lines."""
     error = "" if op.error is None else f", {shorten(edn.dumps(op.error), TEXT)}"
     return (

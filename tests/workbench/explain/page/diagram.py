@@ -1,7 +1,7 @@
 """Draws messages as Maelstrom's messages.svg does: a line from sender to receiver, time goes down.
 
 Each event has a row of its own, so that the labels do not cover each other. The rows show the order
-of events, not the time between them. All clients share a column. What a node wrote to stderr is on
+of events, not the time between them. All clients share a column. A node's lines on stderr are on
 its column: after the messages that it got, and before those that it sent then.
 """
 
@@ -21,15 +21,15 @@ from ...judge.drawing import hint, tag
 from ..listing import MARK
 from ..listing.wording import IDS
 from .charts import seconds
-from .window import SAME, Said, natural
+from .window import SAME, LogLine, natural
 
 ROW, HEAD = 20, 26  # heights in pixels
 ABOVE = 6  # pixels from a line up to its label, whose background must not cover the line
 LANE = 38  # least width of a column, in pixels
 BODY = 40  # characters of a body beside its line
 CLIENTS = "clients"  # the column that they share
-SAID = 60  # characters of a line that a node wrote
-CHARACTERS = 170  # that fit in the width of the drawing
+LOG_LINE = 60  # characters of a line that a node wrote
+CHARACTERS = 170  # characters that fit in the width of the drawing
 DATE = re.compile(r"^\d{4}[-/]\d\d[-/]\d\d[T ][\d:.,]+Z?\s*")  # before a line of a log
 MARKERS = (
     '<marker id="tip" markerUnits="userSpaceOnUse" markerWidth="10" markerHeight="10" refX="7" '
@@ -45,15 +45,15 @@ def lane(name: str) -> str:
 
 
 def diagram(
-    messages: Sequence[Sent], said: Sequence[Said] = (), marked: Collection[int] = (),
+    messages: Sequence[Sent], log_lines: Sequence[LogLine] = (), marked_ids: Collection[int] = (),
     remarks: Mapping[int, str] = MappingProxyType({}),
 ) -> str:  # fmt: skip
     """Draws these messages, and what nodes wrote. Some may be marked or have remarks, by id."""
     names = {lane(name) for message in messages for name in (message.src, message.dest)}
-    names |= {one.node for one in said}
+    names |= {line.node for line in log_lines}
     order = sorted(names, key=lambda name: (name != CLIENTS, natural(name)))
     columns = {name: (place + 0.5) * 100 / len(order) for place, name in enumerate(order)}
-    places = [_place(one, number, messages) for number, one in enumerate(said, 2)]
+    places = [_place(line, number, messages) for number, line in enumerate(log_lines, 2)]
     rows = _rows(messages, places)
     height = HEAD + ROW * (1 + max(rows.values(), default=0))
     parts = [MARKERS]
@@ -61,42 +61,43 @@ def diagram(
         place = f"{x:.2f}%"
         parts.append(tag("text", escape(name), x=place, y=14, text_anchor="middle", class_="name"))
         parts.append(tag("line", x1=place, x2=place, y1=20, y2=height, class_="grid"))
-    shown, last = "", -1
+    last_text, last_row = "", -1
     for (time, *_), row in rows.items():
-        if (text := f"{time / 1e9:.4f}") != shown and row > last:
-            shown, last = text, row
+        if (text := f"{time / 1e9:.4f}") != last_text and row > last_row:
+            last_text, last_row = text, row
             parts.append(tag("text", text, x=-8, y=HEAD + ROW * row + 12, text_anchor="end",
                              class_="time"))  # fmt: skip
-    labels, labelled = [], {-1}
+    labels, labelled_ys = [], {-1}
     for message in messages:
         x1, x2 = columns[lane(message.src)], columns[lane(message.dest)]
         y1 = HEAD + ROW * rows[message.sent, message.id, 0] + 8
-        told, colour = hint(_told(message)), " marked" * (message.id in marked)
+        tooltip, colour = hint(_tooltip(message)), " marked" * (message.id in marked_ids)
         for time in message.received:
             y2 = HEAD + ROW * rows[time, message.id, 1] + 8
-            parts.append(_line(x1, y1, x2, y2, f"arrow{colour}", "tip", told))
+            parts.append(_line(x1, y1, x2, y2, f"arrow{colour}", "tip", tooltip))
         if not message.received:
-            short = 30 / len(order)  # it ends before its receiver's column, and beside any other
-            x = x2 - short if x1 < x2 else x2 + short
-            parts.append(_line(x1, y1, x, y1 + ROW / 2, f"arrow lost{colour}", "lost", told))
+            gap = 30 / len(order)  # it ends before its receiver's column, and beside any other
+            x = x2 - gap if x1 < x2 else x2 + gap
+            parts.append(_line(x1, y1, x, y1 + ROW / 2, f"arrow lost{colour}", "lost", tooltip))
             side, anchor = (9, "start") if x1 < x2 else (-9, "end")
             labels.append(tag(
                 "text", escape(message.lost), x=f"{x:.2f}%", dx=side, y=y1 + ROW / 2 + 4,
                 text_anchor=anchor, class_="label wide",
             ))  # fmt: skip
-        if y1 not in labelled:  # a row may have the same message to others
-            mark = f"{MARK} " * bool(colour)
-            labels.append(_label(message, x1, x2, y1, told, mark, remarks.get(message.id, "")))
-            labelled.add(y1)
-    for one, event in zip(said, places, strict=True):
-        text = one.text.removeprefix(node_log.MARK).removeprefix(one.node).lstrip(": ")
+        if y1 not in labelled_ys:  # a row may have the same message to others
+            mark = f"{MARK} " if message.id in marked_ids else ""
+            remark = remarks.get(message.id, "")
+            labels.append(_label(message, x1, x2, y1, tooltip, mark, remark))
+            labelled_ys.add(y1)
+    for line, event in zip(log_lines, places, strict=True):
+        text = line.text.removeprefix(node_log.MARK).removeprefix(line.node).lstrip(": ")
         text = DATE.sub("", text)
-        told = hint(f"{one.node} at {seconds(one.time)}\n{one.text}")
-        x = columns[one.node]
+        tooltip = hint(f"{line.node} at {seconds(line.time)}\n{line.text}")
+        x = columns[line.node]
         labels.append(tag(
-            "text", escape(shorten(text, SAID)) + told, x=f"{x:.2f}%",
+            "text", escape(shorten(text, LOG_LINE)) + tooltip, x=f"{x:.2f}%",
             y=HEAD + ROW * rows[event] + 8 - ABOVE, text_anchor="end" if x > 75 else "middle",
-            class_="said mark" if one.text.startswith(node_log.MARK) else "said",
+            class_="said mark" if line.text.startswith(node_log.MARK) else "said",
         ))  # fmt: skip
     width = f"min-width: {LANE * len(order)}px"
     drawing = tag("svg", "\n".join(parts + labels), height=height + 6, style=width)
@@ -106,12 +107,12 @@ def diagram(
 Event = tuple[int, float, int]
 
 
-def _place(said: Said, number: int, messages: Sequence[Sent]) -> Event:
+def _place(line: LogLine, number: int, messages: Sequence[Sent]) -> Event:
     """Returns the place of a line among the events: before what its node sent at the same time."""
-    for one in messages:
-        if one.src == said.node and abs(one.sent - said.time) <= SAME:
-            return one.sent, one.id - 0.5, number
-    return said.time + SAME, math.inf, number
+    for message in messages:
+        if message.src == line.node and abs(message.sent - line.time) <= SAME:
+            return message.sent, message.id - 0.5, number
+    return line.time + SAME, math.inf, number
 
 
 def _rows(messages: Sequence[Sent], places: Sequence[Event]) -> dict[Event, int]:
@@ -122,8 +123,8 @@ def _rows(messages: Sequence[Sent], places: Sequence[Event]) -> dict[Event, int]
     """
     by_id = {message.id: message for message in messages}
 
-    def has_copy(id: float, other: float) -> bool:
-        first, second = by_id.get(int(other)), by_id[int(id)]
+    def has_copy(id: float, other_id: float) -> bool:
+        first, second = by_id.get(int(other_id)), by_id[int(id)]
         return first is not None and first.src == second.src and first.dest != second.dest and (
             IDS.sub("", first.body) == IDS.sub("", second.body)
         )  # fmt: skip
@@ -131,36 +132,41 @@ def _rows(messages: Sequence[Sent], places: Sequence[Event]) -> dict[Event, int]
     events = {(message.sent, message.id, 0) for message in messages}
     events |= {(time, message.id, 1) for message in messages for time in message.received}
     rows: dict[Event, int] = {}
-    row, before = -1, (0, -1.0, 0)
+    row, last_event = -1, (0, -1.0, 0)
     for event in sorted([*events, *places]):
         time, id, kind = event
-        is_shared = kind == 1 and (before[1] == id or (before[0], before[2]) == (time, 1))
-        row += not (is_shared or (kind == before[2] < 2 and has_copy(id, before[1])))
-        before, rows[event] = event, row
+        last_time, last_id, last_kind = last_event
+        is_shared = kind == 1 and (last_id == id or (last_time, last_kind) == (time, 1))
+        is_copy = kind == last_kind and kind < 2 and has_copy(id, last_id)
+        if not (is_shared or is_copy):
+            row += 1
+        last_event, rows[event] = event, row
     return rows
 
 
-def _line(x1: float, y1: float, x2: float, y2: float, kind: str, end: str, told: str) -> str:
+def _line(x1: float, y1: float, x2: float, y2: float, kind: str, end: str, tooltip: str) -> str:
     place = {"x1": f"{x1:.2f}%", "y1": y1, "x2": f"{x2:.2f}%", "y2": y2}
-    return tag("line", told, **place, class_=kind, marker_end=f"url(#{end})")
+    return tag("line", tooltip, **place, class_=kind, marker_end=f"url(#{end})")
 
 
 def _label(
-    message: Sent, x1: float, x2: float, y: float, told: str, mark: str, remark: str
+    message: Sent, x1: float, x2: float, y: float, tooltip: str, mark: str, remark: str
 ) -> str:
     """Writes the type and the beginning of the body beside the sender, towards the receiver."""
-    who = "".join(f"{name} " for name in (message.src, message.dest) if lane(name) == CLIENTS)
-    name = mark + who + message.type
-    rightward = x1 < x2
-    if not rightward and len(name) > x1 * CHARACTERS / 100:  # the time stands there
-        x1, rightward = x2, True
-    room = min(BODY, int((100 - x1 if rightward else x1) * CHARACTERS / 100) - len(name))
+    ends = message.src, message.dest
+    client_names = "".join(f"{name} " for name in ends if lane(name) == CLIENTS)
+    name = mark + client_names + message.type
+    is_rightward = x1 < x2
+    if not is_rightward and len(name) > x1 * CHARACTERS / 100:  # the time stands there
+        x1, is_rightward = x2, True
+    room = min(BODY, int((100 - x1 if is_rightward else x1) * CHARACTERS / 100) - len(name))
     content = _content(message)
     if len(content) > room:
         content = f"{content[: room - 1]}…" if room > 8 else ""
-    text = escape(name) + tag("tspan", f" {escape(content)}", class_="wide") + remark + told
-    place = {"x": f"{x1:.2f}%", "dx": 8 if rightward else -8, "y": y - ABOVE}
-    return tag("text", text, **place, text_anchor="start" if rightward else "end", class_="label")
+    text = escape(name) + tag("tspan", f" {escape(content)}", class_="wide") + remark + tooltip
+    place = {"x": f"{x1:.2f}%", "dx": 8 if is_rightward else -8, "y": y - ABOVE}
+    anchor = "start" if is_rightward else "end"
+    return tag("text", text, **place, text_anchor=anchor, class_="label")
 
 
 def _content(message: Sent) -> str:
@@ -176,9 +182,9 @@ def _content(message: Sent) -> str:
     )
 
 
-def _told(message: Sent) -> str:
-    received = " and ".join(map(seconds, message.received))
+def _tooltip(message: Sent) -> str:
+    arrivals = " and ".join(map(seconds, message.received))
     return (
         f"{message.src} to {message.dest}, sent at {seconds(message.sent)}, "
-        f"{f'received at {received}' if received else 'not received'}\n{message.body}"
+        f"{f'received at {arrivals}' if arrivals else 'not received'}\n{message.body}"
     )

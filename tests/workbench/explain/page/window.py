@@ -29,7 +29,7 @@ SKIPPED = re.compile(r': start 1$|^[^{]*\{.*"dest":.*\}|\b(Received|Sending|Sent
                      r"^\s|^\W+$|^goroutine \d|^created by |\((0x[\da-f, x]*|\.\.\.)\)$")
 
 
-class Said(NamedTuple):
+class LogLine(NamedTuple):
     """A line of a node's log, which has what the node wrote to stderr. Its time is in ns."""
 
     time: int
@@ -59,9 +59,10 @@ class Window:
         self.start = 0 if start is None else int(start * SECOND)
         self.end = until if end is None else int(end * SECOND)
         try:
-            self.done: list[Operation] = self._within(operations(clients(record.history), until))
+            all_operations = operations(clients(record.history), until)
+            self.operations: list[Operation] = self._within(all_operations)
         except ValueError as error:  # an operation has an end, but no beginning
-            self.done, record.faulty["history.edn"] = [], str(error)
+            self.operations, record.faulty["history.edn"] = [], str(error)
         self.faults: list[Fault] = self._within(faults(record.history, until))
         self.life: list[life.Span] = []
         self.logs = sorted(record.folder.glob("node-logs/*.log"), key=lambda log: natural(log.stem))
@@ -69,7 +70,7 @@ class Window:
             spans = [*life.spans(log, until)]
             if any(span.state.name != life.SILENT for span in spans):
                 self.life += self._within(spans)
-        self.drawn = self._drawn()
+        self.drawn_messages = self._messages_to_draw()
         ids = {id for finding in findings[:EXPLAINED] for id in finding.messages[:DRAWN]}
         self.named_messages = {id: record.journal[id] for id in ids & record.journal.keys()}
 
@@ -77,11 +78,13 @@ class Window:
         return [span for span in spans if span.start <= self.end and span.end >= self.start]
 
     @property
-    def named(self) -> list[Operation]:
+    def named_operations(self) -> list[Operation]:
         """The operations that the findings name, in their order."""
         indices = [index for finding in self.findings for index in sorted(finding.operations)]
+        if not indices:
+            return []
         by_index = {}
-        for op in self.done if indices else ():
+        for op in self.operations:
             by_index[op.start_index] = by_index[op.end_index] = op
         return [by_index[index] for index in indices if index in by_index]
 
@@ -89,24 +92,25 @@ class Window:
     def moment(self) -> int | None:
         """The time of the first event that the findings name; None if they name none."""
         times = [finding.time for finding in self.findings if finding.time is not None]
-        return next(iter([*times, *(op.start for op in self.named)]), None)
+        return next(iter([*times, *(op.start for op in self.named_operations)]), None)
 
-    def _drawn(self) -> Sequence[Sent]:
+    def _messages_to_draw(self) -> Sequence[Sent]:
         """Returns the messages around the first reason, or the first ones; all if they are few.
 
-        Of a stretch of time that the user chose, it returns all, up to DETAIL.
+        If the user chose a stretch of time, it returns the first DETAIL messages in it.
         """
         messages = self.record.messages
         if not self.is_whole:
-            return [one for one in messages if self.start <= one.sent <= self.end][:DETAIL]
+            stretch = [message for message in messages if self.start <= message.sent <= self.end]
+            return stretch[:DETAIL]
         if len(messages) <= DRAWN:
             return messages
-        moment = self.moment or min((op.start for op in self.done), default=0)
-        after = bisect_left(messages, moment, key=lambda message: message.sent)
-        first = max(0, after - BEFORE) if self.moment else after
+        moment = self.moment or min((op.start for op in self.operations), default=0)
+        place = bisect_left(messages, moment, key=lambda message: message.sent)
+        first = max(0, place - BEFORE) if self.moment else place
         return messages[first : first + DRAWN]
 
-    def said(self, messages: Sequence[Sent]) -> list[Said]:
+    def log_lines(self, messages: Sequence[Sent]) -> list[LogLine]:
         """Returns the first LINES lines that nodes wrote during these messages of the run.
 
         Lines before the first message of the run and after the last one count, too. Lines that only
@@ -116,14 +120,14 @@ class Window:
             return []
         first, last = self.record.messages[0], self.record.messages[-1]
         start = -math.inf if messages[0] is first else messages[0].sent
-        latest = max(max(message.received, default=message.sent) for message in messages)
-        end = math.inf if messages[-1] is last else latest + SAME
-        said: list[Said] = []
+        last_time = max(max(message.received, default=message.sent) for message in messages)
+        end = math.inf if messages[-1] is last else last_time + SAME
+        log_lines: list[LogLine] = []
         for log in sorted(self.logs):
-            lines = (Said(round(time * SECOND), log.stem, text) for time, text in node_log.read(log)
-                     if not SKIPPED.search(text))  # fmt: skip
-            said += islice((line for line in lines if start <= line.time <= end), LINES)
-        return sorted(said, key=lambda line: line.time)[:LINES]
+            lines = (LogLine(round(time * SECOND), log.stem, text)
+                     for time, text in node_log.read(log) if not SKIPPED.search(text))  # fmt: skip
+            log_lines += islice((line for line in lines if start <= line.time <= end), LINES)
+        return sorted(log_lines, key=lambda line: line.time)[:LINES]
 
 
 def natural(name: str) -> tuple[int, str]:
@@ -133,15 +137,15 @@ def natural(name: str) -> tuple[int, str]:
 
 def faults(events: Iterable[Op], until: int) -> Iterator[Fault]:
     """Yields the faults. A nemesis notes each end of a fault twice: the request, and its result."""
-    begun: dict[str, tuple[int, Any]] = {}
+    open_faults: dict[str, tuple[int, Any]] = {}
     for op in events:
         if op.process != "nemesis":
             continue
         verb, _, name = op.f.partition("-")
         if name := BEGINS.get(op.f) or (name if verb == "start" else ""):
-            begun[name] = begun.get(name, (op.time, None))[0], op.value
-        elif (name := ENDS.get(op.f) or op.f.partition("-")[2]) in begun:
-            start, value = begun.pop(name)
+            open_faults[name] = open_faults.get(name, (op.time, None))[0], op.value
+        elif (name := ENDS.get(op.f) or op.f.partition("-")[2]) in open_faults:
+            start, value = open_faults.pop(name)
             yield Fault(start, op.time, name, edn.dumps(value))
-    for name, (start, value) in begun.items():
+    for name, (start, value) in open_faults.items():
         yield Fault(start, until, name, edn.dumps(value))
