@@ -180,14 +180,16 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         if options.against:
             sides[options.against] = check_out(options.against, Path(folder))
-        found: dict[str, list[Figures]] = {name: [] for name in sides}
+        measurements: dict[str, list[Figures]] = {name: [] for name in sides}
         for number in range(ROUNDS if options.against else 1):
             for name in sorted(sides, reverse=number % 2 == 1):
-                found[name].append(measure(sides[name], options))
-    rows = {name: [median(column) for column in zip(*found[name], strict=True)] for name in sides}
+                measurements[name].append(measure(sides[name], options))
+    rows = {
+        name: [median(column) for column in zip(*measurements[name], strict=True)] for name in sides
+    }
     if options.against:
         this, that = rows.values()
-        rows["ratio"] = [one / other for one, other in zip(this, that, strict=True)]
+        rows["ratio"] = [figure / other for figure, other in zip(this, that, strict=True)]
     heads = [name.replace("_", " ") for name in Figures._fields]
     print(" " * 16, *heads, sep="  ")
     for name, row in rows.items():

@@ -53,8 +53,11 @@ def chat(node: Node) -> None:
     # A reply that asks for an answer, and gets it
     ids = count(1_000_000)
     node.on("parley", lambda msg: node.reply(msg, {"type": "parley_ok", "msg_id": next(ids)}))
-    answer = {"type": "parley_ok_ok"}
-    often(0.8, lambda peer: node.rpc(peer, {"type": "parley"}, lambda it: node.reply(it, answer)))
+
+    def confirm(reply: Message) -> None:
+        node.reply(reply, {"type": "parley_ok_ok"})
+
+    often(0.8, lambda peer: node.rpc(peer, {"type": "parley"}, confirm))
     # A key that nobody has written yet
     flags = {"type": "read", "key": "feature-flags"}
     often(0.4, lambda _: node.rpc("lin-kv", flags, lambda reply: None))

@@ -80,7 +80,7 @@ class Scene(World):
         self.module = module
         self.ids = [f"n{number}" for number in range(1, 1 + size)]
         self.rafts: dict[str, Any] = {}
-        self.known: dict[str, Any] = {}  # by leader: what it has sent to whom
+        self.replicated: dict[str, Any] = {}  # by leader: what it has sent to whom
         self.appended: Body = {}  # the last message with entries, or the last heartbeat
         self.cuts: set[frozenset[str]] = set()  # pairs of nodes that do not hear each other
         self.late: Sequence[str] = ()  # types of the messages that wait for `arrive`
@@ -228,13 +228,13 @@ class Scene(World):
 
     def end(self) -> None:
         """Mends all links, and lets clients have their answers. Tells these, and who leads then."""
-        told, last = len(self.steps), self.latest_term
+        first_step, last = len(self.steps), self.latest_term
         if self.cuts:
             self.heal()
         self.late = ()
         self.settle()
-        steps = self.steps[told:]
-        del self.steps[told:]
+        steps = self.steps[first_step:]
+        del self.steps[first_step:]
         if not any(step.did.startswith("told the client") for step in steps):
             return
         term = self.latest_term
@@ -296,8 +296,8 @@ class Scene(World):
         super().deliver()
         for node_id, server in self.rafts.items():
             news = server.term, server.last_log_index, server.next_index.copy()
-            if server.state == "leader" and self.known.get(node_id) != news:
-                self.known[node_id] = news
+            if server.state == "leader" and self.replicated.get(node_id) != news:
+                self.replicated[node_id] = news
                 self.nodes[node_id]._turn(partial(server.replicate_log, force=False))
                 self.deliver()
 
@@ -312,7 +312,9 @@ class Scene(World):
     def sent(self, node: InProcessNode, message: Message) -> None:
         super().sent(node, message)
         src, dest, body = message["src"], message["dest"], message["body"]
-        is_old = "entries" in body and all(shown(one)[0] != body["term"] for one in body["entries"])
+        is_old = "entries" in body and all(
+            shown(entry)[0] != body["term"] for entry in body["entries"]
+        )
         if body["type"] in self.late and not (is_old or body.get("pre") or self.lost(message)):
             self.waiting.append(self.mail.pop())
             self._tell_late(message, "did not arrive yet")
@@ -412,9 +414,9 @@ class Scene(World):
         analysis = analyse(self.history)
         if analysis.valid is False:
             held = analysis.final_paths[0][-1].before
-            told = "its write had failed" if held == "absent" else f"x was {held}"
+            expected = "its write had failed" if held == "absent" else f"x was {held}"
             value = f"x={op.value}" if op.value else "that there is no x"
-            self.tell(f"read {value}, but {told}", "The client", breaks=LINEARIZABLE)
+            self.tell(f"read {value}, but {expected}", "The client", breaks=LINEARIZABLE)
 
 
 class RaftScene(Scene):

@@ -57,4 +57,4 @@ def problems(run: Record) -> list[str]:
 def findings(run: Record) -> list[str]:
     """The findings on a run, as text."""
     judge_run(run)
-    return [str(one) for one in explain(run)]
+    return [str(finding) for finding in explain(run)]

@@ -28,8 +28,8 @@ def maelstrom(
         cwd=folder, env=ENVIRONMENT | environment, stdout=stdout, stderr=subprocess.PIPE,
         preexec_fn=prepare, timeout=600,
     )  # fmt: skip
-    said = done.stderr.decode().splitlines()
-    rest = [line for line in said if not line.startswith("maelstrom: running the workbench ")]
+    stderr = done.stderr.decode().splitlines()
+    rest = [line for line in stderr if not line.startswith("maelstrom: running the workbench ")]
     return done.returncode, (done.stdout or b"").decode(errors="replace"), rest
 
 

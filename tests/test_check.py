@@ -63,8 +63,8 @@ def test_json_names_the_anomalies(
 ) -> None:
     path = Path(__file__).parent / "histories" / f"{workload}.edn.gz"
     assert check.main(["--json", "-w", workload, str(path)]) == 1
-    found = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
-    assert any(anomaly in line["anomalies"] for line in found if line["valid"] is False)
+    records = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    assert any(anomaly in line["anomalies"] for line in records if line["valid"] is False)
 
 
 def test_a_register_may_start_with_a_value(
@@ -166,8 +166,8 @@ KEYED = """\
 def test_a_field_with_the_key_separates_registers(
     value: int, status: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    found, (line,) = asked(written(tmp_path, KEYED % value), capsys)
-    assert found == status and ("key" in line) == bool(status)
+    exit_status, (line,) = asked(written(tmp_path, KEYED % value), capsys)
+    assert exit_status == status and ("key" in line) == bool(status)
 
 
 def test_a_key_without_an_answer_does_not_hide_the_verdict(
@@ -202,8 +202,8 @@ def test_the_polls_of_subscribers_may_go_back(
         "0 :invoke :poll [[:poll]]", "0 :ok :poll [[:poll {5 [[1 2]]}]]",
         "0 :invoke :poll [[:poll]]", "0 :ok :poll [[:poll {5 [[0 1]]}]]",
     )  # fmt: skip
-    found, (line, *_) = asked(written(tmp_path, "\n".join(lines)), capsys)
-    assert found == status and ("nonmonotonic-poll" in line) == bool(status)
+    exit_status, (line, *_) = asked(written(tmp_path, "\n".join(lines)), capsys)
+    assert exit_status == status and ("nonmonotonic-poll" in line) == bool(status)
 
 
 def test_a_text_that_quotes_a_log_is_no_history(
@@ -220,8 +220,8 @@ def test_an_operation_that_a_workload_does_not_know_is_named(
 ) -> None:
     rows: Rows = [(0, "invoke", "increment", 1), (0, "ok", "increment", 1)]
     path = written(tmp_path, vector(rows))
-    told = "\tunknown\tthe workload pn-counter has no operation increment"
-    assert asked(path, capsys, "-w", "pn-counter") == (2, [told])
+    line = "\tunknown\tthe workload pn-counter has no operation increment"
+    assert asked(path, capsys, "-w", "pn-counter") == (2, [line])
     assert asked(path, capsys) == (2, ["\tunknown\tno workload has the operation increment"])
 
 
@@ -260,5 +260,5 @@ def test_histories_of_other_recorders_are_read_or_told_what_to_rename(
 ) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text(text)
-    (found,) = check.judge_path(path)
-    assert found.verdict.valid is OTHERS[text][0] and OTHERS[text][1] in found.to_text(path)
+    (judgement,) = check.judge_path(path)
+    assert judgement.verdict.valid is OTHERS[text][0] and OTHERS[text][1] in judgement.to_text(path)

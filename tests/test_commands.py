@@ -75,8 +75,8 @@ def test_a_good_run_has_status_0_and_leaves_its_files(folder: Path) -> None:
     parts = ["timeline", "exceptions", "stats", "availability", "net", "workload", "valid?"]
     assert list(edn.loads(written)) == [*map(Keyword, parts)]
     assert [op.value for op in read(latest / "history.txt")] == [op.value for op in read(latest)]
-    (found,) = check.judge_path(latest)
-    assert found.verdict.valid is True
+    (judgement,) = check.judge_path(latest)
+    assert judgement.verdict.valid is True
 
 
 def test_a_bad_run_has_status_1_and_says_why_once(folder: Path) -> None:
@@ -161,9 +161,9 @@ def test_an_explanation_costs_neither_the_verdict_nor_the_history(
     looks = lambda _: [1 // 0], lambda _: signal.raise_signal(signal.SIGINT)
     monkeypatch.setattr(explain, "LOOKS", looks)
     assert bench.main(SHORT) == 0
-    out, said = capsys.readouterr()
+    out, stderr = capsys.readouterr()
     assert out.endswith(GOOD) and len(read(Path("store/latest"))) > 100
-    assert said.count("\n") == 1 and "a bug in an explanation, at " in said
+    assert stderr.count("\n") == 1 and "a bug in an explanation, at " in stderr
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
@@ -228,26 +228,26 @@ def test_what_says_nothing_about_the_nodes_is_no_verdict(monkeypatch: pytest.Mon
 
 
 def test_the_verdict_is_printed_before_the_disk_is_found_to_be_full(folder: Path) -> None:
-    status, out, said = maelstrom(
+    status, out, stderr = maelstrom(
         folder, *SHORT, prepare=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (1000, -1)),
         PYTHONDONTWRITEBYTECODE="1",  # Python would leave half a file in its cache
     )
     assert status == 255 and out.endswith(GOOD)
-    assert len(said) == 1 and said[0].endswith("history.edn: File too large")
+    assert len(stderr) == 1 and stderr[0].endswith("history.edn: File too large")
 
 
 def test_a_folder_that_cannot_be_made_is_named(folder: Path) -> None:
     (folder / "store").touch()
-    status, _, said = maelstrom(folder, *SHORT)
-    assert status == 255 and len(said) == 1
-    assert re.search(rf"{folder}/store/lin-kv.*: cannot make the run's folder", said[0])
+    status, _, stderr = maelstrom(folder, *SHORT)
+    assert status == 255 and len(stderr) == 1
+    assert re.search(rf"{folder}/store/lin-kv.*: cannot make the run's folder", stderr[0])
 
 
 @pytest.mark.parametrize("words", [SHORT, ["check", "nowhere"], ["test", "--help"]])
 def test_a_full_stdout_is_an_error_in_one_line(words: list[str], folder: Path) -> None:
     with open("/dev/full", "wb") as full:
-        status, _, said = maelstrom(folder, *words, stdout=full)
-    assert (status, said) == (255, ["maelstrom: stdout: No space left on device"])
+        status, _, stderr = maelstrom(folder, *words, stdout=full)
+    assert (status, stderr) == (255, ["maelstrom: stdout: No space left on device"])
     assert words is not SHORT or (folder / "store" / "latest" / "results.edn").exists()
 
 
@@ -255,19 +255,19 @@ def test_a_run_ends_when_nobody_reads_its_output(folder: Path) -> None:
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "wb") as pipe:
-        status, _, said = maelstrom(folder, *LONG, stdout=pipe)
-    assert (status, said) == (255, ["maelstrom: stdout: Broken pipe"])
+        status, _, stderr = maelstrom(folder, *LONG, stdout=pipe)
+    assert (status, stderr) == (255, ["maelstrom: stdout: Broken pipe"])
     assert (folder / "store" / "latest" / "history.edn").exists()
 
 
 def test_a_closed_stdout_is_an_error(folder: Path) -> None:
-    status, _, said = maelstrom(folder, *SHORT, prepare=lambda: os.close(1))
-    assert (status, said) == (255, ["maelstrom: stdout is closed"])
+    status, _, stderr = maelstrom(folder, *SHORT, prepare=lambda: os.close(1))
+    assert (status, stderr) == (255, ["maelstrom: stdout is closed"])
 
 
 def test_a_terminal_without_utf_8_shows_question_marks(folder: Path) -> None:
-    status, out, said = maelstrom(folder, *SHORT, PYTHONIOENCODING="ascii")
-    assert (status, said) == (0, []) and "Everything looks good! ?" in out
+    status, out, stderr = maelstrom(folder, *SHORT, PYTHONIOENCODING="ascii")
+    assert (status, stderr) == (0, []) and "Everything looks good! ?" in out
 
 
 @pytest.mark.parametrize(
@@ -279,15 +279,15 @@ def test_a_terminal_without_utf_8_shows_question_marks(folder: Path) -> None:
     ],
 )
 def test_wrong_words_are_no_verdict(words: str, why: str, folder: Path) -> None:
-    status, out, said = maelstrom(folder, *words.split())
-    assert (status, out) == (255, "") and why in said[-1]
+    status, out, stderr = maelstrom(folder, *words.split())
+    assert (status, out) == (255, "") and why in stderr[-1]
     assert not (folder / "store").exists()
 
 
 def test_a_binary_that_cannot_run_is_no_verdict(folder: Path) -> None:
     node = runnable(folder / "node", "#!/no/such/interpreter\n")
-    status, out, said = maelstrom(folder, *LONG, "--bin", str(node))
-    assert (status, said) == (255, []) and f"The test was aborted: cannot run {node}" in out
+    status, out, stderr = maelstrom(folder, *LONG, "--bin", str(node))
+    assert (status, stderr) == (255, []) and f"The test was aborted: cannot run {node}" in out
 
 
 # The folder of a run
@@ -352,15 +352,15 @@ def on_a_terminal(columns: int, *words: str, **environment: str) -> str:
         command, env=ENVIRONMENT | size | environment, stdout=theirs, stderr=subprocess.DEVNULL
     )
     os.close(theirs)
-    found = b""
+    output = b""
     try:
         while some := os.read(ours, 1 << 16):
-            found += some
+            output += some
     except OSError:  # the end of a terminal
         pass
     os.close(ours)
     assert process.wait() == 0
-    return found.decode()
+    return output.decode()
 
 
 @pytest.mark.parametrize(

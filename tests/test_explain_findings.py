@@ -23,15 +23,16 @@ from workbench.run.record import Facts, Pipes, Record, Unanswered
 def test_a_kill_before_the_answer_is_told(tmp_path: Path) -> None:
     mute = '@node.on("echo")\ndef echo(msg): pass'
     words = "-w echo --time-limit 10 --rate 20 --concurrency 20 --nemesis kill --nemesis-interval 3"
-    (said,) = (text for text in findings(simulate(tmp_path, mute, words)) if "killed" in text)
-    assert said.startswith("n0 was killed at ") and ' s, before it had answered {"echo": ' in said
+    (finding,) = (text for text in findings(simulate(tmp_path, mute, words)) if "killed" in text)
+    assert finding.startswith("n0 was killed at ")
+    assert ' s, before it had answered {"echo": ' in finding
 
 
 @pytest.mark.parametrize("lost", ["down", ""])
 def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
     lost: str, tmp_path: Path
 ) -> None:
-    """It was down, or the run ended before. What it did last has nothing to do with that."""
+    """The node was down, or the run ended first. The node's last action is not the cause."""
     texts = '{"msg_id": 1}', '{"in_reply_to": 1}', '{"msg_id": 5}'
     sent = [
         Sent(0, "n0", "n1", 20, "ask", texts[0], [30], 1),
@@ -40,8 +41,8 @@ def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
     ]
     late = Unanswered(SECOND, 2, {"n0": Pipes()})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
-    known = Facts(unanswered=[late], broken="a rule")
-    run = Record(given, tmp_path, [], Journal(sorted(sent, key=by_time)), known)
+    facts = Facts(unanswered=[late], broken="a rule")
+    run = Record(given, tmp_path, [], Journal(sorted(sent, key=by_time)), facts)
     assert not [*requests.unanswered(run)]
 
 
@@ -60,8 +61,8 @@ def read(msg):
 
 node.on("write", lambda msg: node.reply(msg, {"type": "write_ok"}))
 node.on("cas", lambda msg: node.reply(msg, {"type": "cas_ok"}))"""
-    said = findings(simulate(tmp_path, program, "-w lin-kv --time-limit 5 --rate 50"))
-    (text,) = (text for text in said if "got no good reply" in text)
+    texts = findings(simulate(tmp_path, program, "-w lin-kv --time-limit 5 --rate 50"))
+    (text,) = (text for text in texts if "got no good reply" in text)
     assert ' got the error 23, which Maelstrom does not define, "no".\nAfter such a code' in text
 
 
@@ -74,8 +75,8 @@ def echo(msg):
         node.reply(msg, {"type": "echo_ok"})
     else:
         node.send("n0", {"type": "echo", "msg_id": msg["body"]["msg_id"]})"""
-    said = findings(simulate(tmp_path, program, "-w echo --time-limit 2"))
-    assert said and not any("sent itself" in text for text in said)
+    texts = findings(simulate(tmp_path, program, "-w echo --time-limit 2"))
+    assert texts and not any("sent itself" in text for text in texts)
 
 
 def test_what_matters_most_is_told_first(tmp_path: Path) -> None:
@@ -92,8 +93,8 @@ def test_what_matters_most_is_told_first(tmp_path: Path) -> None:
     results = keyed({"valid?": False, "availability": few})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
     facts = Facts(live=live, judged=judged, clients=["c1", "c2"] * 2)
-    said = explain(Record(given, tmp_path, ops, facts=facts, results=results))
-    texts = [one.text for one in said]
+    explanation = explain(Record(given, tmp_path, ops, facts=facts, results=results))
+    texts = [finding.text for finding in explanation]
     assert texts[0] == "It is a bad reply." and texts[1].startswith("Only 50.0% of the operations")
     assert texts[2:5] == ["It is a cycle.", "It is allowed.", "It was paused."]
 
@@ -108,8 +109,8 @@ def test_a_flood_of_messages_is_the_cause_if_requests_time_out(
     results = keyed({"valid?": False, "stats": keyed({"count": 20}), "net": net})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
     facts = Facts(unanswered=[Unanswered(SECOND, 2, {})], end=2 * SECOND)
-    said = [*notes.storm(Record(given, tmp_path, [], Journal(sent), facts, results))]
-    assert "".join(one.severity for one in said) == severity
+    storms = [*notes.storm(Record(given, tmp_path, [], Journal(sent), facts, results))]
+    assert "".join(finding.severity for finding in storms) == severity
 
 
 @pytest.mark.parametrize(("a_second", "is_endless"), [(50, False), (500, True)])
@@ -124,10 +125,10 @@ def test_messages_that_go_round_for_ever_are_told(
     net = keyed({"servers": keyed({"msgs-per-op": a_second * 2.0})})
     results = keyed({"stats": keyed({"count": 10}), "net": net})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
-    said = [*notes.storm(Record(given, tmp_path, [], Journal(sent), results=results))]
-    assert bool(said) is is_endless
+    storms = [*notes.storm(Record(given, tmp_path, [], Journal(sent), results=results))]
+    assert bool(storms) is is_endless
     part = "1,000 messages an operation, this one most often: n0 sent it to n1 5,000 times: {"
-    assert not said or part in said[0].text
+    assert not storms or part in storms[0].text
 
 
 def test_a_long_run_keeps_its_first_and_last_messages(
@@ -163,12 +164,12 @@ def test_a_cas_from_a_string_where_there_is_a_number_is_told(tmp_path: Path) -> 
 def ask(**body): node.rpc("seq-kv", dict(body, key=1), print)
 node.on_init(lambda: node.after(0.1, lambda: ask(type="write", value=3)))
 node.on_init(lambda: node.after(0.2, lambda: ask(type="cas", to=4, **{{"from": "3"}})))"""
-    told = findings(simulate(tmp_path, program, "-w echo --node-count 1 --time-limit 1"))
-    assert any('n0 sent seq-kv a cas from "3", but the value is 3: ' in text for text in told)
+    texts = findings(simulate(tmp_path, program, "-w echo --node-count 1 --time-limit 1"))
+    assert any('n0 sent seq-kv a cas from "3", but the value is 3: ' in text for text in texts)
 
 
 def test_a_request_that_another_node_does_not_know_is_told(tmp_path: Path) -> None:
     program = f"""{ECHO}
 node.on_init(lambda: node.after(0.1, lambda: node.brpc({{"type": "vote"}}, print)))"""
-    told = findings(simulate(tmp_path, program, "-w echo --node-count 2 --time-limit 1"))
-    assert any("answered vote, which came from n" in text for text in told)
+    texts = findings(simulate(tmp_path, program, "-w echo --node-count 2 --time-limit 1"))
+    assert any("answered vote, which came from n" in text for text in texts)

@@ -37,7 +37,7 @@ def journal(*sent: Message) -> list[Sent]:
     ]  # fmt: skip
 
 
-def told(
+def listing_lines(
     folder: Path, command: str, sent: list[Message], events: Sequence[tuple[Any, ...]], why: str
 ) -> list[str]:
     """Returns the listing of a run, whose reason names its first and its last operation.
@@ -95,9 +95,9 @@ def test_of_a_long_run_the_lines_stay_that_say_most_of_the_failure(tmp_path: Pat
         ("n0", "n1", 151, 152, {"type": "merge", "elements": [7]}, ""),
         ("n0", "n2", 151, 0, {"type": "merge", "elements": [7]}, "partition"),
         ("n0", "c1", 151, 151, {"type": "add_ok", "in_reply_to": 7}, ""),
-        *(("c5", "n1", ms, ms, {"type": "add", "element": one}, "") for ms, one in others),
-        *(("n1", "n2", ms + 1, ms + 1, {"type": "merge", "elements": [one]}, "")
-          for ms, one in others),
+        *(("c5", "n1", ms, ms, {"type": "add", "element": element}, "") for ms, element in others),
+        *(("n1", "n2", ms + 1, ms + 1, {"type": "merge", "elements": [element]}, "")
+          for ms, element in others),
         ("c2", "n2", 400, 400, {"type": "read", "msg_id": 9}, ""),
         ("n2", "c2", 401, 401, {"type": "read_ok", "in_reply_to": 9, "value": [1, 2]}, ""),
     ]  # fmt: skip
@@ -106,7 +106,7 @@ def test_of_a_long_run_the_lines_stay_that_say_most_of_the_failure(tmp_path: Pat
         ("nemesis", "info", "stop-partition", Keyword("network-healed"), 300),
         (2, "invoke", "read", None, 400), (2, "ok", "read", [1, 2], 401),
     ]  # fmt: skip
-    assert told(tmp_path, "-w g-set", sent, events, "Element 7 is lost.") == [
+    assert listing_lines(tmp_path, "-w g-set", sent, events, "Element 7 is lost.") == [
         "        ... 15 more: add, merge",
         "▶  0.150  c1 → n0  add element=7",
         "   0.151  n0 → n1  merge elements=[7]",
@@ -152,7 +152,7 @@ def test_a_change_of_the_same_key_stays_near_the_contradiction(tmp_path: Path) -
     ]
     events = [(1, "invoke", "cas", [1, [2, 3]], 41), (1, "ok", "cas", [1, [2, 3]], 59),
               (3, "invoke", "read", [1, None], 97), (3, "ok", "read", [1, 3], 97)]  # fmt: skip
-    assert told(tmp_path, "-w lin-kv", sent, events, "c3 read 3, but key 1 held 2") == [
+    assert listing_lines(tmp_path, "-w lin-kv", sent, events, "c3 read 3, but key 1 held 2") == [
         "        ... 20 more: write, write_ok",
         "   0.038  c9 → n2      write key=0 value=3  → write_ok",
         "   0.040  c9 → n2      write key=0 value=0  → write_ok",
@@ -200,7 +200,7 @@ def test_a_copy_that_comes_after_the_answer_is_told(tmp_path: Path) -> None:
         (1, "invoke", "add", 77, 10), (1, "ok", "add", 77, 11),
         (2, "invoke", "read", None, 20), (2, "ok", "read", [], 30),
     ]  # fmt: skip
-    assert told(tmp_path, "-w g-set", sent, events, "Element 77 is lost.") == [
+    assert listing_lines(tmp_path, "-w g-set", sent, events, "Element 77 is lost.") == [
         "▶  0.010  c1 → n1  add element=77",
         "          n1 → n2  copy all=[…,[40,77],…]  (arrives at 0.025, after n2 answered c2)",
         "▶  0.011  n1 → c1  add_ok",

@@ -70,7 +70,7 @@ def run(folder: Path, events: Iterable[Op], verdict: Verdict | None = None) -> P
     (folder / "history.edn").write_text("".join(f"{to_edn(op)}\n" for op in events))
     if verdict:
         results = {
-            Keyword("findings"): [one.to_edn() for one in verdict.findings],
+            Keyword("findings"): [finding.to_edn() for finding in verdict.findings],
             Keyword("workload"): verdict.results,
             Keyword("valid?"): verdict.valid,
         }
@@ -86,9 +86,9 @@ def add_messages(folder: Path, type: str = "gossip") -> None:
     (folder / "messages.jsonl").write_text("".join(f"{json.dumps(line)}\n" for line in lines))
 
 
-def add_roles(folder: Path, said: str = "elected") -> None:
+def add_roles(folder: Path, cause: str = "elected") -> None:
     (folder / "node-logs").mkdir()
-    (folder / "node-logs" / "n0.log").write_text(f" 0.000  n0 term 7: leader, {said}\n")
+    (folder / "node-logs" / "n0.log").write_text(f" 0.000  n0 term 7: leader, {cause}\n")
 
 
 def test_all_parts_of_a_run_are_shown(tmp_path: Path) -> None:
@@ -97,12 +97,12 @@ def test_all_parts_of_a_run_are_shown(tmp_path: Path) -> None:
     add_messages(tmp_path)
     add_roles(tmp_path)
     page.write(tmp_path)
-    found = Page(tmp_path)
-    assert found.headings == HEADINGS
-    assert {"valid", "shade", "fault", "leader", "ok", "lost"} <= {*found.classes}
+    report = Page(tmp_path)
+    assert report.headings == HEADINGS
+    assert {"valid", "shade", "fault", "leader", "ok", "lost"} <= {*report.classes}
     for text in "41 ms", "97 ms", "term 7", "gossip", "partition from 3.000 s":
-        assert text in found.text
-    assert "script" not in found.tags
+        assert text in report.text
+    assert "script" not in report.tags
 
 
 @pytest.mark.parametrize(
@@ -119,11 +119,11 @@ def test_a_missing_or_faulty_file_leaves_out_only_its_part(
     if content:
         (tmp_path / name).write_text(content)
     page.write(tmp_path)
-    found = Page(tmp_path)
+    report = Page(tmp_path)
     missing = [] if heading is None else [HEADINGS[heading]]
     missing += [HEADINGS[2]] if name == "history.edn" else []
-    assert found.headings == [text for text in HEADINGS if text not in missing]
-    assert ("leader" in found.classes) == (name == "messages.jsonl")
+    assert report.headings == [text for text in HEADINGS if text not in missing]
+    assert ("leader" in report.classes) == (name == "messages.jsonl")
 
 
 def test_a_history_that_is_cut_off_is_shown_up_to_there(tmp_path: Path) -> None:
@@ -131,8 +131,8 @@ def test_a_history_that_is_cut_off_is_shown_up_to_there(tmp_path: Path) -> None:
     with (tmp_path / "history.edn").open("a") as file:
         file.write("{:type :ok, :f :broad")
     page.write(tmp_path)
-    found = Page(tmp_path)
-    assert "broadcast 2\nunknown" in found.text and "unknown" in found.classes
+    report = Page(tmp_path)
+    assert "broadcast 2\nunknown" in report.text and "unknown" in report.classes
 
 
 def test_only_the_folder_of_a_run_gets_a_page(tmp_path: Path) -> None:
@@ -147,9 +147,9 @@ def test_the_reasons_are_told_and_their_events_marked(tmp_path: Path) -> None:
     run(tmp_path, events, Verdict.of(False, {}, findings))
     add_messages(tmp_path)
     page.write(tmp_path)
-    found = Page(tmp_path)
-    assert LOST in found.text and "Warning: A read is late" in found.text
-    assert {"invalid", "named"} <= {*found.classes}
+    report = Page(tmp_path)
+    assert LOST in report.text and "Warning: A read is late" in report.text
+    assert {"invalid", "named"} <= {*report.classes}
 
 
 def test_messages_are_those_around_the_first_reason(tmp_path: Path) -> None:
@@ -169,11 +169,11 @@ def test_a_failed_run_first_shows_the_messages_that_contradict_each_other(
 ) -> None:
     monkeypatch.delenv("MAELSTROM_REPORT")
     program = ROOT / "tests/nodes/broadcast.py"
-    made = simulate(tmp_path, program, "-w broadcast --node-count 3 --time-limit 5 -- no-gossip")
-    judge_run(made)
-    made.write()
-    page.write(made.folder)
-    drawn = Page(made.folder)
+    record = simulate(tmp_path, program, "-w broadcast --node-count 3 --time-limit 5 -- no-gossip")
+    judge_run(record)
+    record.write()
+    page.write(record.folder)
+    drawn = Page(record.folder)
     assert drawn.headings[0] == "The messages that have most to do with the first reason"
     assert drawn.classes.count("marked") == 4  # a broadcast and a read, each with its reply
 
@@ -190,17 +190,17 @@ def test_the_page_explains_a_stored_run_and_draws_the_messages_that_are_named(
 ) -> None:
     """The node sends its replies to itself. Without facts.json only the reasons are told."""
     program = ECHO.replace('node.reply(msg, {"type"', 'node.send("n0", {"in_reply_to": 1, "type"')
-    made = simulate(tmp_path, program, "-w echo --time-limit 1")
-    judge_run(made)
+    record = simulate(tmp_path, program, "-w echo --time-limit 1")
+    judge_run(record)
     monkeypatch.delenv("MAELSTROM_REPORT")
-    made.write()
-    page.write(made.folder)
-    found = Page(made.folder)
-    assert "n0 sent itself a reply; its" in found.text and "n0 to n0, sent at" in found.text
-    assert all(text in found.text for text in findings(made))
-    (made.folder / FACTS).unlink()
-    page.write(made.folder)
-    assert "n0 replied" not in Page(made.folder).text
+    record.write()
+    page.write(record.folder)
+    report = Page(record.folder)
+    assert "n0 sent itself a reply; its" in report.text and "n0 to n0, sent at" in report.text
+    assert all(text in report.text for text in findings(record))
+    (record.folder / FACTS).unlink()
+    page.write(record.folder)
+    assert "n0 replied" not in Page(record.folder).text
 
 
 def test_results_without_sentences_show_the_parts_that_are_not_valid(tmp_path: Path) -> None:
@@ -227,9 +227,9 @@ def test_every_text_of_a_file_is_only_text(tmp_path: Path) -> None:
         add_roles(folder, text)
         (folder / f"{name.replace('/', ' ')}.log").touch()
         page.write(folder)
-    found = Page(hostile)
-    assert found.tags == Page(harmless).tags
-    assert found.text.count("alert(1)") > 10
+    report = Page(hostile)
+    assert report.tags == Page(harmless).tags
+    assert report.text.count("alert(1)") > 10
 
 
 def test_a_stretch_of_time_is_drawn_alone(
@@ -239,11 +239,11 @@ def test_a_stretch_of_time_is_drawn_alone(
     add_messages(tmp_path)
     assert page.main([str(tmp_path), "--from", "2.5", "--to", "4.5"]) == 0
     assert capsys.readouterr().out == f"{tmp_path / page.NAME}\n"
-    found = Page(tmp_path)
-    assert found.headings[:2] == [
+    report = Page(tmp_path)
+    assert report.headings[:2] == [
         "What happened from 2.500 s to 4.500 s", "Messages from 3.000 s to 4.000 s",
     ]  # fmt: skip
-    shown = [number for number in range(10) if f"broadcast {number}\n" in found.text]
+    shown = [number for number in range(10) if f"broadcast {number}\n" in report.text]
     assert shown == [3, 4]
 
 

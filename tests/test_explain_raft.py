@@ -34,7 +34,7 @@ def append(
     dest: str = "n2",
 ) -> Said:  # fmt: skip
     """A leader sends entries of these terms, after the previous one. The last one is a client's."""
-    new: list[dict[str, Any]] = [{"term": one, "op": None} for one in entries]
+    new: list[dict[str, Any]] = [{"term": entry_term, "op": None} for entry_term in entries]
     if new:
         new[-1] |= {"client": "c9", "op": WRITE}
     return src, dest, {
@@ -60,15 +60,16 @@ KILL: Said = "", "n2", {}  # in a list of messages: n2 is killed, and starts aga
 ALL = [vote("n9", "n8", 0), append("n8", 0), ack("n9", "n8", 0)]
 
 
-def found(*said: Said) -> str:
+def accusation(*exchange: Said) -> str:
     """The sentence on these messages; "" if they break no rule."""
-    return "\n".join(str(rule) for rule in broken_rules(recorded(*said)) if rule.severity != "note")
+    rules = broken_rules(recorded(*exchange))
+    return "\n".join(str(rule) for rule in rules if rule.severity != "note")
 
 
-def recorded(*said: Said) -> Record:
+def recorded(*exchange: Said) -> Record:
     """A run with these messages, which arrive at once."""
     messages, history, ids = list[Sent](), list[Op](), dict[tuple[str, str], int]()
-    for time, (src, dest, body) in enumerate([*said, *ALL]):
+    for time, (src, dest, body) in enumerate([*exchange, *ALL]):
         if not src:
             started = {dest: Keyword("started")}
             history.append(Op("nemesis", "info", "stop-kill", started, 2 * time, len(history)))
@@ -81,7 +82,7 @@ def recorded(*said: Said) -> Record:
         what = body["type"], json.dumps(body), [2 * time + 1]
         more = body.get("msg_id"), body.get("in_reply_to")
         messages.append(Sent(len(messages), src, dest, 2 * time, *what, *more))
-    nodes = "5" if any(src == "n4" for src, *_ in said) else "3"
+    nodes = "5" if any(src == "n4" for src, *_ in exchange) else "3"
     words = ["--bin", str(ROOT / "raft.py"), "--node-count", nodes]
     return Record(command_line.parse(words), Path(), history, Journal(messages))
 
@@ -159,7 +160,7 @@ BROKEN = {
 
 @pytest.mark.parametrize("sentence", BROKEN)
 def test_a_broken_rule_is_told(sentence: str) -> None:
-    assert found(*BROKEN[sentence]).startswith(sentence)
+    assert accusation(*BROKEN[sentence]).startswith(sentence)
 
 
 FOREIGN: dict[str, tuple[str, dict[str, Any]]] = {  # a type of message, and its other fields
@@ -175,9 +176,11 @@ FOREIGN: dict[str, tuple[str, dict[str, Any]]] = {  # a type of message, and its
 @pytest.mark.parametrize("why", FOREIGN)
 def test_a_raft_with_other_messages_is_told_once_that_it_is_not_judged(why: str) -> None:
     type, fields = FOREIGN[why]
-    said = [*BEGIN, append("n0", 1)]  # two nodes lead term 1
-    said = [(src, to, body | fields if body["type"] == type else body) for src, to, body in said]
-    (note,) = broken_rules(recorded(*said, ask("n7", 0, dest="n6")))
+    exchange = [*BEGIN, append("n0", 1)]  # two nodes lead term 1
+    exchange = [
+        (src, to, body | fields if body["type"] == type else body) for src, to, body in exchange
+    ]
+    (note,) = broken_rules(recorded(*exchange, ask("n7", 0, dest="n6")))
     assert (note.severity, note.text) == ("note", f"Raft's rules were not judged: {why}.")
 
 
@@ -192,8 +195,8 @@ def test_the_messages_and_entries_of_our_own_rafts_are_read(program: str, tmp_pa
 
 def test_an_excerpt_of_a_message_says_nothing() -> None:
     """An excerpt may be JSON, too, with the middle cut out."""
-    one = Sent(0, "n0", "n1", 0, "append_entries", '{"term": 1, "a": "…"}', is_whole=False)
-    assert one.content == {}
+    excerpt = Sent(0, "n0", "n1", 0, "append_entries", '{"term": 1, "a": "…"}', is_whole=False)
+    assert excerpt.content == {}
 
 
 FINE = {
@@ -284,7 +287,7 @@ FINE = {
 
 @pytest.mark.parametrize("rule", FINE)
 def test_a_right_raft_is_not_accused(rule: str) -> None:
-    assert found(*FINE[rule]) == ""
+    assert accusation(*FINE[rule]) == ""
 
 
 @pytest.mark.parametrize(("requests", "is_noted"), [(12, True), (3, False)])

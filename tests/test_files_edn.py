@@ -53,9 +53,9 @@ A, B = Keyword("a"), Keyword("b")
     ],
 )
 def test_reads_every_form(text: str, value: Any) -> None:
-    found = loads(text)
-    assert found == value
-    assert type(found) is type(value)
+    parsed = loads(text)
+    assert parsed == value
+    assert type(parsed) is type(value)
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_forms_come_with_the_line_on_which_they_begin() -> None:
 
 def test_equal_values_of_clojure_have_one_identity() -> None:
     same = [({"a": 1, "b": 2.0}, {"b": 2.0, "a": 1}), ([1, [2]], (1, (2,)))]
-    assert all(identity(one) == identity(other) for one, other in same)
+    assert all(identity(value) == identity(other) for value, other in same)
     different = [1, 1.0, True, "1", None, [1], [True], {"a": 0}, {"a": False}, A, "a"]
     assert len({identity(value) for value in different}) == len(different)
     assert dumps([identity(value) for value in different]) == dumps(different)

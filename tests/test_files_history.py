@@ -103,8 +103,8 @@ def test_a_last_line_that_is_cut_off_is_left_out(tmp_path: Path, line: str, whol
 
 def test_each_line_that_is_a_vector_is_a_history(tmp_path: Path) -> None:
     path = written(tmp_path, f"[{to_edn(OPS[0])}]\n\n; a comment\n[]\n[{{:type 1}}]\n")
-    one, none, bad = histories(path)
-    assert (one.line, one.ops(), none.line, none.ops()) == (1, OPS[:1], 4, [])
+    single, none, bad = histories(path)
+    assert (single.line, single.ops(), none.line, none.ops()) == (1, OPS[:1], 4, [])
     with pytest.raises(HistoryError, match="line 5: entry 1 is not an event"):
         bad.ops()
     with pytest.raises(HistoryError, match="holds 3 histories, a line each, where one is wanted"):
@@ -223,8 +223,10 @@ def test_invocations_and_completions_make_operations() -> None:
         (1, "info", "read", None, Keyword("net-timeout")),
         (2, "invoke", "write", 4),
     )
-    found = [(str(op), op.type, op.start_index, op.end_index, op.error) for op in operations(ops)]
-    assert found == [
+    summaries = [
+        (str(op), op.type, op.start_index, op.end_index, op.error) for op in operations(ops)
+    ]
+    assert summaries == [
         ("read 3", "ok", 0, 3, None),
         ("write 3", "ok", 1, 2, None),
         ("cas 1 to 2", "fail", 4, 6, Keyword("timed-out")),
@@ -251,8 +253,8 @@ def test_events_that_make_no_operation_are_named(
 
 
 def test_splits_a_history_by_key() -> None:
-    found = {key: [op.value for op in ops] for key, ops in by_key(OPS).items()}
-    assert found == {0: [2, None, 2, [3, 1], [3, 1], None]}
+    values = {key: [op.value for op in ops] for key, ops in by_key(OPS).items()}
+    assert values == {0: [2, None, 2, [3, 1], [3, 1], None]}
     single = events((0, "invoke", "write", [1, 2]), (0, "invoke", "read", None))
     assert by_key(single) == {None: single}  # the read shows that the pair is a value
     with pytest.raises(HistoryError, match=r"the cas at index 1 has .*not \[key \[from to\]\]"):

@@ -35,5 +35,6 @@ def test_spans_of_roles(rule: str, tmp_path: Path) -> None:
     text, expected = SPANS[rule]
     log = tmp_path / "n1.log"
     log.write_text(text)
-    found = life.spans(log, 10 * SECOND)
-    assert " ".join(f"{one.start // SECOND} {one.state.name}" for one in found) == f"0 {expected}"
+    spans = life.spans(log, 10 * SECOND)
+    timeline = " ".join(f"{span.start // SECOND} {span.state.name}" for span in spans)
+    assert timeline == f"0 {expected}"

@@ -118,5 +118,5 @@ KeyError: 'x'""": ("KeyError: 'x'", "/home/me/add.py:7"),
 @pytest.mark.parametrize("text", FAILURES)
 def test_a_failure_is_found_between_other_lines(text: str) -> None:
     wanted = FAILURES[text]
-    found = [*failures(["n0 term 1: follower", *text.split("\n"), "n0 goes on", ""])]
-    assert found == ([wanted] if wanted else [])
+    detected = [*failures(["n0 term 1: follower", *text.split("\n"), "n0 goes on", ""])]
+    assert detected == ([wanted] if wanted else [])

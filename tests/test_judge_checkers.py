@@ -246,7 +246,7 @@ this write, so it comes after all that are read).
 )
 def test_sentences(workload: str, text: str, sentence: str) -> None:
     verdict = judge_history(workload, history(text))
-    assert any(sentence in said for said in map(str, verdict.findings)), verdict
+    assert any(sentence in finding for finding in map(str, verdict.findings)), verdict
 
 
 @pytest.mark.parametrize(
@@ -266,7 +266,7 @@ def test_a_history_of_another_form_is_none(workload: str, text: str, problem: st
 
 def test_what_is_left_out_is_counted_below_a_sentence_of_its_kind() -> None:
     many = [reason(f"{kind} {n} is wrong") for n in range(9) for kind in ("key", "value")]
-    texts = [(one.text, one.count) for one in Verdict.of(False, {}, many).findings]
+    texts = [(finding.text, finding.count) for finding in Verdict.of(False, {}, many).findings]
     assert texts == [("key 0 is wrong", 1), ("key 1 is wrong", 8),
                      ("value 0 is wrong", 1), ("value 1 is wrong", 8)]  # fmt: skip
 
@@ -324,9 +324,9 @@ def test_no_read_of_a_counter_knows_the_adds_to_come(
     finals = ops[-2:] if is_final else []
     ops = [op if op in finals else replace(op, extras=None) for op in ops]
     verdict = judge_history("pn-counter", ops)
-    told = "\n".join(verdict.warnings if is_final else verdict.why)
+    text = "\n".join(verdict.warnings if is_final else verdict.why)
     assert verdict.valid is valid
-    assert ("all adds that had begun by then make between -2 and 5." in told) is (value != 5)
+    assert ("all adds that had begun by then make between -2 and 5." in text) is (value != 5)
 
 
 def test_an_echo_may_stay_without_an_answer() -> None:

@@ -40,8 +40,8 @@ def entry(name: str) -> Callable[[Results], str]:
     """Reads a number, or a list in its order."""
 
     def read(results: Results) -> str:
-        found = get(results, name)
-        return " ".join(map(dumps, found)) if isinstance(found, list) else dumps(found)
+        value = get(results, name)
+        return " ".join(map(dumps, value)) if isinstance(value, list) else dumps(value)
 
     return read
 
@@ -88,7 +88,7 @@ def _is_unjudged(workload: str, ops: list[Op]) -> bool:
 
 @pytest.mark.parametrize("workload", WORKLOADS)
 def test_verdicts_are_those_of_the_real_checkers(workload: str) -> None:
-    recorded = [one.ops() for one in histories(HISTORIES / f"{workload}.edn.gz")]
+    recorded = [history.ops() for history in histories(HISTORIES / f"{workload}.edn.gz")]
     with gzip.open(HISTORIES / f"{workload}.csv.gz", "rt", newline="") as file:
         for row in csv.DictReader(file):
             settings = Settings(consistency_models=(row["model"],)) if row["model"] else None

@@ -72,9 +72,9 @@ def test_the_first_real_maelstrom_runs_with_all_words(clone: Clone) -> None:
     words = ["test", "--bin", "my node", "--", "--seed", "*"]
     rest = " ".join(words) + "\n"
     assert clone.run(*words, MAELSTROM=str(named))[:2] == (2, f"named {rest}")
-    status, out, said = clone.run(*words)
+    status, out, stderr = clone.run(*words)
     assert (status, out) == (2, f"on the PATH {rest}")
-    assert said == (
+    assert stderr == (
         f"maelstrom: running the real Maelstrom, {on_path} "
         "(to run the workbench instead: MAELSTROM=workbench)\n"
     )
@@ -84,9 +84,9 @@ def test_the_first_real_maelstrom_runs_with_all_words(clone: Clone) -> None:
 
 def test_the_workbench_runs_where_the_real_one_cannot(clone: Clone) -> None:
     def why(*words: str, **environment: str) -> str:
-        status, out, said = clone.run("test", *words, "--help", **environment)
+        status, out, stderr = clone.run("test", *words, "--help", **environment)
         assert (status, out[:26]) == (0, "usage: maelstrom test -w W")
-        return said.removeprefix("maelstrom: running the workbench because ")
+        return stderr.removeprefix("maelstrom: running the workbench because ")
 
     assert why() == ""  # there is no choice
     clone.put(clone.installed, "installed")
@@ -99,8 +99,8 @@ def test_the_workbench_runs_where_the_real_one_cannot(clone: Clone) -> None:
 
 def test_check_always_belongs_to_the_workbench(clone: Clone) -> None:
     real = clone.put(clone.bin / "maelstrom", "real")
-    status, out, said = clone.run("check", "nowhere", MAELSTROM=str(real))
-    assert (status, said) == (2, "") and out.startswith("nowhere\tunknown\t")
+    status, out, stderr = clone.run("check", "nowhere", MAELSTROM=str(real))
+    assert (status, stderr) == (2, "") and out.startswith("nowhere\tunknown\t")
 
 
 def test_the_options_of_the_workbench_alone_are_those_marked_in_its_help() -> None:
@@ -121,8 +121,8 @@ def test_the_folder_of_the_real_maelstrom_is_enough(clone: Clone) -> None:
 
 
 def test_a_maelstrom_that_cannot_run_is_named(clone: Clone) -> None:
-    status, _, said = clone.run("test", MAELSTROM="/nowhere")
-    assert (status, said.splitlines()[1]) == (
+    status, _, stderr = clone.run("test", MAELSTROM="/nowhere")
+    assert (status, stderr.splitlines()[1]) == (
         255, "maelstrom: cannot run /nowhere: No such file or directory",
     )  # fmt: skip
 
@@ -136,9 +136,9 @@ def test_usage(clone: Clone) -> None:
 def test_an_old_python_gets_one_line(clone: Clone) -> None:
     ast.parse((ROOT / "maelstrom").read_text(), feature_version=(3, 6))
     pretend = "import runpy, sys; sys.version_info = (3, 9); runpy.run_path(sys.argv[1], {}, '%s')"
-    status, _, said = clone.python("-c", pretend % "__main__", clone.home / "maelstrom")
-    assert status == 255 and said.startswith("maelstrom: Python 3.10 or newer is needed; ")
-    assert said.count("\n") == 1
+    status, _, stderr = clone.python("-c", pretend % "__main__", clone.home / "maelstrom")
+    assert status == 255 and stderr.startswith("maelstrom: Python 3.10 or newer is needed; ")
+    assert stderr.count("\n") == 1
 
 
 @pytest.mark.parametrize("module", ["contextlib", "workbench.__main__"])

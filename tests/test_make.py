@@ -31,8 +31,8 @@ def make(folder: Path, *words: str) -> str:
 
 def test_make_lists_its_targets(tmp_path: Path) -> None:
     targets = [line.split()[1] for line in make(tmp_path).splitlines()]
-    found = "help run test check why soak bench maelstrom clean"
-    assert targets == found.split()
+    expected = "help run test check why soak bench maelstrom clean"
+    assert targets == expected.split()
 
 
 def test_a_run_needs_no_packages(tmp_path: Path) -> None:

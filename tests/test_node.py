@@ -347,15 +347,15 @@ def test_a_delay_that_is_no_finite_number_is_refused() -> None:
 
 def test_an_rpc_calls_back_once_and_its_time_out_costs_nothing() -> None:
     world, node = lone("n2")
-    found: list[object] = []
-    node.rpc("n2", {"type": "ping"}, lambda msg: found.append(msg["body"]["type"]), 1.0,
-             lambda: found.append("late"))  # fmt: skip
+    outcomes: list[object] = []
+    node.rpc("n2", {"type": "ping"}, lambda msg: outcomes.append(msg["body"]["type"]), 1.0,
+             lambda: outcomes.append("late"))  # fmt: skip
     world.advance(0.5)
     turns = node.turns
     world.advance(10.0)
     assert node.turns == turns
     node.read(line("n2", type="pong", in_reply_to=1))
-    assert found == ["pong"]
+    assert outcomes == ["pong"]
 
 
 def test_an_rpc_without_a_reply_ends_with_on_timeout_once() -> None:
@@ -384,11 +384,13 @@ def test_an_rpc_calls_on_error_instead_with_an_error() -> None:
 
 def test_an_rpc_takes_a_reply_only_from_the_node_that_it_asked_in_this_life() -> None:
     world, old = lone("n2", "n3")
-    found: list[tuple[str, int]] = []
+    replies: list[tuple[str, int]] = []
+
+    def callback(msg: Message) -> None:
+        replies.append((msg["src"], msg["body"]["in_reply_to"]))
 
     def ask(node: InProcessNode) -> int:
         """Asks n2, and returns the request's msg_id."""
-        callback = lambda msg: found.append((msg["src"], msg["body"]["in_reply_to"]))  # noqa: E731
         node.rpc("n2", {"type": "ping"}, callback)
         world.advance(0.001, delivering=False)
         return int(world.mail.pop()["body"]["msg_id"])
@@ -400,7 +402,7 @@ def test_an_rpc_takes_a_reply_only_from_the_node_that_it_asked_in_this_life() ->
     assert now != before
     for src, msg_id in ("n3", now), ("n2", before), ("n2", now):
         node.read(line(src, type="pong", in_reply_to=msg_id))
-    assert found == [("n2", now)]
+    assert replies == [("n2", now)]
 
 
 def test_brpc_asks_all_others_and_a_callback_that_fails_ends_nothing() -> None:
@@ -478,8 +480,8 @@ def test_stdout_is_for_messages_alone_from_main_on() -> None:
     peer.send(line(**INIT, msg_id=1), line(type="x", msg_id=2))
     assert [peer.body()["in_reply_to"] for _ in range(2)] == [1, 2]
     assert b"hello" in os.pread(peer.stderr.fileno(), 1000, 0)  # at once, not when the node ends
-    status, out, said = peer.end()
-    assert (status, out, sorted(said.split())) == (
+    status, out, stderr = peer.end()
+    assert (status, out, sorted(stderr.split())) == (
         0,
         b"",
         ["WARNING:root:logged", "child", "hello"],
@@ -497,8 +499,8 @@ def test_a_burst_leaves_in_one_write_and_the_last_line_may_lack_its_end() -> Non
         assert [peer.body() for _ in range(100)] == [{"n": 1, "in_reply_to": n} for n in range(100)]
         long = line(type="x", msg_id=7, text="x" * 1_000_000)  # it comes in many parts
         peer.send(long, line(type="x", msg_id=8), end=b"")
-        status, out, said = peer.end()
-        assert (status, out.count(b"\n"), said) == (0, 2, "")
+        status, out, stderr = peer.end()
+        assert (status, out.count(b"\n"), stderr) == (0, 2, "")
 
 
 def test_a_new_timer_wakes_a_node_that_waits() -> None:
@@ -522,9 +524,9 @@ def test_a_node_that_cannot_go_on_ends_with_a_line_that_says_why(failure: str) -
     with running(f"failing = []\n{failure}") as peer:
         peer.send(line(type="x", msg_id=2))
         assert peer.process.stdout and peer.process.stdout.read() == b""
-        status, _, said = peer.end()
-        assert status == 1 and said.endswith("\nn1 ends, and drops the output of this turn\n")
-        assert "ZeroDivisionError" in said or "SystemExit" in said
+        status, _, stderr = peer.end()
+        assert status == 1 and stderr.endswith("\nn1 ends, and drops the output of this turn\n")
+        assert "ZeroDivisionError" in stderr or "SystemExit" in stderr
 
 
 def test_sync_rpc_waits_in_blocking_handlers_several_at_once() -> None:

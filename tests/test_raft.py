@@ -567,7 +567,7 @@ def test_7_a_node_restarts_with_its_snapshot_and_the_entries_after_it(tmp_path: 
 def test_7_a_log_becomes_longer_before_the_next_snapshot_if_the_last_was_large(
     tmp_path: Path,
 ) -> None:
-    """Of 3.5 kB + 3.5 kB + the last snapshot's 5 kB, 3.5 kB stay: nine entries are discarded."""
+    """The log grows to 2 * 3.5 kB + the last snapshot's 5 kB, and keeps 3.5 kB: nine entries go."""
     cluster, bases = Cluster(1, tmp_path), set[int]()
     cluster.ask("n0", write("x" * 5000))
     for value in range(30):

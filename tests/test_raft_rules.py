@@ -14,7 +14,9 @@ PROGRAMS = [(rule, program) for rule in RULES for program in rule.changes]
 
 
 @pytest.mark.parametrize(
-    ("rule", "program"), PROGRAMS, ids=[f"{rule.title}-{one.__name__}" for rule, one in PROGRAMS]
+    ("rule", "program"),
+    PROGRAMS,
+    ids=[f"{rule.title}-{program.__name__}" for rule, program in PROGRAMS],
 )
 def test_a_scenario_ends_well_with_its_rule_and_as_the_rule_says_without(
     rule: Rule, program: ModuleType, tmp_path: Path

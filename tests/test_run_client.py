@@ -112,8 +112,8 @@ def test_where_a_workload_catches_no_errors_even_a_definite_one_is_unknown(tmp_p
 
 def processes(ops: list[Op], thread: int, threads: int) -> list[int]:
     """The processes of a thread, in their order."""
-    found = [op.process for op in ops if isinstance(op.process, int)]
-    return [*dict.fromkeys(process for process in found if process % threads == thread)]
+    numbers = [op.process for op in ops if isinstance(op.process, int)]
+    return [*dict.fromkeys(process for process in numbers if process % threads == thread)]
 
 
 LATE = """

@@ -15,9 +15,9 @@ Arrivals = list[tuple[float, str]]
 
 def network(latency: float = 100, is_independent: bool = False) -> Network:
     """Makes a network of n0, n1, n2, the service lin-kv and the client c0."""
-    made = Network(lambda _: latency / 1000, 1, lambda *_: None, is_independent)
-    made.services.add("lin-kv")
-    return made
+    net = Network(lambda _: latency / 1000, 1, lambda *_: None, is_independent)
+    net.services.add("lin-kv")
+    return net
 
 
 def arrivals(net: Network, *events: tuple[float, str]) -> Arrivals:
@@ -26,10 +26,10 @@ def arrivals(net: Network, *events: tuple[float, str]) -> Arrivals:
     The event (50, "n1 n0 hello") is a message from n1 to n0 at 50 ms. "cut" cuts n0 off from the
     other nodes, and "heal" ends that.
     """
-    found: Arrivals = []
+    arrived: Arrivals = []
 
     def receive(message: Message) -> None:
-        found.append((round(clock.now() * 1000, 3), message["body"]["text"]))
+        arrived.append((round(clock.now() * 1000, 3), message["body"]["text"]))
 
     def happen(event: str) -> None:
         if event == "cut":
@@ -53,54 +53,54 @@ def arrivals(net: Network, *events: tuple[float, str]) -> Arrivals:
         await clock.Tasks().run(main())
 
     clock.run(run(), virtual=True)
-    return found
+    return arrived
 
 
 def test_a_message_between_servers_takes_its_latency_and_one_of_a_client_takes_none() -> None:
-    found = arrivals(network(), (0, "n1 n2 peer"), (0, "c0 n0 request"), (0, "n0 c0 reply"))
-    assert found == [(0, "reply"), (0, "request"), (100, "peer")]
+    arrived = arrivals(network(), (0, "n1 n2 peer"), (0, "c0 n0 request"), (0, "n0 c0 reply"))
+    assert arrived == [(0, "reply"), (0, "request"), (100, "peer")]
 
 
 def test_a_message_that_is_not_due_holds_up_all_behind_it() -> None:
-    found = arrivals(
+    arrived = arrivals(
         network(1000), (50, "n1 n0 slow"), (150, "c0 n0 request"), (160, "c0 n1 elsewhere")
     )
-    assert found == [(160, "elsewhere"), (1050, "slow"), (1050, "request")]
+    assert arrived == [(160, "elsewhere"), (1050, "slow"), (1050, "request")]
 
 
 def test_a_queue_is_ordered_by_due_time_and_then_by_sending() -> None:
-    found = arrivals(
+    arrived = arrivals(
         network(), (0, "n1 n0 first"), (10, "n1 n0 later"), (20, "n2 n0 latest"),
         (20, "n1 n0 with the latest"), (90, "c0 n0 request"),
     )  # fmt: skip
-    texts = [text for _, text in found]
+    texts = [text for _, text in arrived]
     assert texts == ["first", "request", "later", "latest", "with the latest"]
 
 
 def test_a_partition_is_looked_at_when_a_messages_turn_comes() -> None:
-    found = arrivals(
+    arrived = arrivals(
         network(), (0, "n1 n0 sent before it"), (10, "cut"), (200, "n1 n0 sent in it"),
         (210, "heal"), (400, "n1 n0 first"), (410, "n1 n0 has its turn in it"), (420, "cut"),
         (510, "heal"), (600, "n1 n0 next"), (610, "cut"), (620, "n1 n0 has its turn after it"),
         (630, "heal"),
     )  # fmt: skip
-    assert found == [
+    assert arrived == [
         (100, "sent before it"), (500, "first"), (700, "next"), (720, "has its turn after it"),
     ]  # fmt: skip
 
 
 def test_a_partition_cuts_one_direction_and_no_client_or_service() -> None:
     sent = ["n1 n0", "n0 n1", "n2 n1", "c0 n0", "n0 c0", "lin-kv n0", "n0 lin-kv"]
-    found = arrivals(network(0), (0, "cut"), *[(1, f"{link} {link}") for link in sent])
-    assert {text for _, text in found} == {*sent} - {"n1 n0"}
+    arrived = arrivals(network(0), (0, "cut"), *[(1, f"{link} {link}") for link in sent])
+    assert {text for _, text in arrived} == {*sent} - {"n1 n0"}
 
 
 def test_with_independent_delivery_nothing_is_held_up_and_partitions_count_at_arrival() -> None:
-    found = arrivals(
+    arrived = arrivals(
         network(is_independent=True), (0, "n1 n0 peer"), (10, "c0 n0 request"),
         (150, "n1 n0 due in it"), (200, "cut"), (250, "n1 n0 due after it"), (300, "heal"),
     )  # fmt: skip
-    assert found == [(10, "request"), (100, "peer"), (350, "due after it")]
+    assert arrived == [(10, "request"), (100, "peer"), (350, "due after it")]
 
 
 def test_loss_and_duplicates_strike_only_messages_between_nodes() -> None:

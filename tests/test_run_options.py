@@ -64,9 +64,9 @@ def test_options_of_the_test_that_go_to_the_nodes_are_named() -> None:
 def test_help_for_a_workload_explains_it(words: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="0"):
         command_line.parse(words.split())
-    said = capsys.readouterr().out
-    assert said.startswith("kafka: a log of messages for each key.")
-    assert said.endswith("\nOptions: ./maelstrom test --help\n")
+    out = capsys.readouterr().out
+    assert out.startswith("kafka: a log of messages for each key.")
+    assert out.endswith("\nOptions: ./maelstrom test --help\n")
 
 
 WRONG = {

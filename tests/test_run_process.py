@@ -101,9 +101,9 @@ subprocess.Popen(["sleep", "1000"], preexec_fn=begin)
 def run(folder: Path, words: list[str], more: str = "") -> Record:
     """Runs a test in this process."""
     (folder / "node-logs").mkdir()
-    made = Record(parse([*words[1:], *more.split()]), folder)
-    Run(made).run()
-    return made
+    record = Record(parse([*words[1:], *more.split()]), folder)
+    Run(record).run()
+    return record
 
 
 @pytest.mark.parametrize(
@@ -126,8 +126,8 @@ def test_a_node_that_ends_or_never_ends_its_line_ends_the_run(
     serve: str, crash: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(process, "LONGEST", 100_000)
-    made = run(tmp_path, node(tmp_path, serve=serve))
-    assert "\n".join([made.facts.crash, *findings(made)]).startswith(crash)
+    record = run(tmp_path, node(tmp_path, serve=serve))
+    assert "\n".join([record.facts.crash, *findings(record)]).startswith(crash)
 
 
 def test_a_file_that_is_not_where_nodes_run_is_told(tmp_path: Path) -> None:
@@ -135,8 +135,8 @@ def test_a_file_that_is_not_where_nodes_run_is_told(tmp_path: Path) -> None:
     (tmp_path / "lib").mkdir()
     (tmp_path / "lib" / "node.jar").touch()
     for word in "lib/node.jar", f"{tempfile.gettempdir()}/lib/node.jar":
-        said = ended("n0", 1, [f"cannot open '{word}': main.go:7"], f"{tmp_path}/node.sh")
-        assert f"\n{tmp_path}/node.sh: lib/node.jar is in {tmp_path}, but nodes run in " in said
+        crash = ended("n0", 1, [f"cannot open '{word}': main.go:7"], f"{tmp_path}/node.sh")
+        assert f"\n{tmp_path}/node.sh: lib/node.jar is in {tmp_path}, but nodes run in " in crash
     (tmp_path / "main.go").touch()
     assert "nodes run in" not in ended("n0", 1, ["main.go:7: x.y"], f"{tmp_path}/node.sh")
 
@@ -151,8 +151,8 @@ def test_a_closed_stdout_of_the_bench_ends_the_run(tmp_path: Path) -> None:
 
 def test_a_request_to_a_node_that_has_closed_its_stdout_is_explained(tmp_path: Path) -> None:
     words = node(tmp_path, serve="os.close(1); threading.Event().wait()")
-    made = run(tmp_path, words, "-w lin-kv --time-limit 0.2")
-    assert "n0 closed its stdout, so no reply can come" in findings(made)[0]
+    record = run(tmp_path, words, "-w lin-kv --time-limit 0.2")
+    assert "n0 closed its stdout, so no reply can come" in findings(record)[0]
 
 
 @pytest.mark.parametrize(
@@ -184,9 +184,9 @@ body = {{**asked["body"], "type": "init_ok", "in_reply_to": 1}}
 line = json.dumps({{"src": "n0", "dest": asked["src"], "body": body}}) + "\\n"
 node_id = "n0"
 print({times} * line, end="", flush=True)"""
-    made = run(tmp_path, node(tmp_path, start), "--time-limit 1")
-    assert not problems(made)
-    assert any("n0 answered init twice" in text for text in findings(made)) == (times == 2)
+    record = run(tmp_path, node(tmp_path, start), "--time-limit 1")
+    assert not problems(record)
+    assert any("n0 answered init twice" in text for text in findings(record)) == (times == 2)
 
 
 def test_a_message_that_is_just_being_printed_does_not_lack_its_newline() -> None:
@@ -197,23 +197,23 @@ def test_a_message_that_is_just_being_printed_does_not_lack_its_newline() -> Non
 def test_killed_and_paused_processes_come_back(tmp_path: Path) -> None:
     words = "-w lin-kv --concurrency 100n --time-limit 2"
     faults = "--nemesis kill,pause --nemesis-interval 0.2 --kill-targets one"
-    made = run(tmp_path, node(tmp_path), f"{words} {faults}")
-    steps = [op.f for op in made.history if op.process == "nemesis"]
-    assert not problems(made) and {"stop-kill", "stop-pause"} <= {*steps}
+    record = run(tmp_path, node(tmp_path), f"{words} {faults}")
+    steps = [op.f for op in record.history if op.process == "nemesis"]
+    assert not problems(record) and {"stop-kill", "stop-pause"} <= {*steps}
     log = (tmp_path / "node-logs" / "n0.log").read_text()
     assert log.count("--- n0: start ") == 1 + steps.count("stop-kill") / 2
-    restarted = min(op.time for op in made.history if op.f == "stop-kill")
-    assert any(op.type == "ok" and op.time > restarted for op in made.history)
+    restarted = min(op.time for op in record.history if op.f == "stop-kill")
+    assert any(op.type == "ok" and op.time > restarted for op in record.history)
 
 
 def test_the_first_node_starts_last_and_messages_to_it_wait(tmp_path: Path) -> None:
     program = 'node.on_init(lambda: node.send("n0", {"type": "hello"}))'
     for seed in range(20):
-        made = simulate(tmp_path, program, f"-w echo --node-count 3 --rate 0 --seed {seed}")
-        assert not problems(made)
-        sent = {m.dest: m.sent for m in made.messages if m.type == "init"}
+        record = simulate(tmp_path, program, f"-w echo --node-count 3 --rate 0 --seed {seed}")
+        assert not problems(record)
+        sent = {m.dest: m.sent for m in record.messages if m.type == "init"}
         assert sent["n1"] == sent["n2"] < sent["n0"] <= LATE * SECOND
-        hellos = [m for m in made.messages if m.type == "hello"]
+        hellos = [m for m in record.messages if m.type == "hello"]
         assert len(hellos) == 3 and all(message.received for message in hellos)
 
 

@@ -103,8 +103,8 @@ def test_a_write_or_cas_on_seq_kv_may_end_in_an_old_state() -> None:
 def test_half_of_the_reads_of_lww_kv_miss_a_key_that_was_written_once() -> None:
     store = service("lww-kv")
     ask(store, "write", value=1)
-    found = [ask(store, "read") for _ in range(1000)]
-    assert 400 < found.count(1) < 600 and found.count(1) + found.count(MISSING) == 1000
+    values = [ask(store, "read") for _ in range(1000)]
+    assert 400 < values.count(1) < 600 and values.count(1) + values.count(MISSING) == 1000
 
 
 def test_lin_tso_counts_from_0() -> None:

@@ -24,10 +24,10 @@ def pythons() -> list[str]:
     """An interpreter of each version from 3.10 to 3.13 that is installed."""
     names = [f"python3.{minor}" for minor in range(10, 14)]
     installed = Path.home().glob(".pyenv/versions/3.1[0-3].*/bin/python3")
-    found = {sys.executable, *map(str, installed), *filter(None, map(shutil.which, names))}
+    candidates = {sys.executable, *map(str, installed), *filter(None, map(shutil.which, names))}
     version = "import sys; print(sys.version_info[:2])"
     by_version = {}
-    for python in sorted(found):
+    for python in sorted(candidates):
         done = subprocess.run([python, "-c", version], capture_output=True, text=True)
         if done.returncode == 0:  # else it is a shim of a version that is not installed
             by_version[done.stdout] = python

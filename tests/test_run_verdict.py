@@ -87,9 +87,9 @@ def test_a_race_shows_without_any_latency(seed: int, tmp_path: Path) -> None:
 def test_without_an_ok_operation_a_history_is_unknown(tmp_path: Path) -> None:
     path = tmp_path / "history.txt"
     path.write_text("0 :invoke :write 1\n0 :fail :write 1 :no-table\n" * 3)
-    (found,) = judge_path(path)
+    (judgement,) = judge_path(path)
     why = "No operation was ok, so nothing was judged: 3 of 3 ended with :no-table"
-    assert found.verdict.valid is None and found.verdict.why == [why]
+    assert judgement.verdict.valid is None and judgement.verdict.why == [why]
 
 
 def test_an_echo_is_compared_with_the_payload_in_the_reply() -> None:
@@ -133,8 +133,8 @@ def test_any_json_in_a_reply_is_judged_and_explained(
         program = f"START, READ = {start}, {read!r}\n{ANYTHING}"
         run = simulate(tmp_path, program, f"-w {workload} --time-limit 3 --rate 60")
         edn.dumps(judge_run(run).results)
-        told = "\n".join(findings(run))
+        explanation = "\n".join(findings(run))
         assert not problems(run)
         takes_all = workload in ("echo", "unique-ids", "lin-kv")
-        assert takes_all or "n0 sent a malformed reply to " in told
+        assert takes_all or "n0 sent a malformed reply to " in explanation
         assert not capsys.readouterr().err

@@ -113,7 +113,7 @@ def test_the_checker_finds_the_fault(
 
 @pytest.mark.parametrize(
     ("workload", "node", "fault", "words"),
-    [*((*each[:2], "", each[2]) for each in CORRECT), *(each[:4] for each in FAULTY)],
+    [*((*case[:2], "", case[2]) for case in CORRECT), *(case[:4] for case in FAULTY)],
 )
 def test_harmless_messages_are_not_blamed(
     workload: str, node: str, fault: str, words: str, tmp_path: Path
@@ -122,9 +122,9 @@ def test_harmless_messages_are_not_blamed(
     words = f"-w {workload} {words} {PARTITIONS} -- {ROOT}/tests/nodes/{node} {fault}"
     run = simulate(tmp_path, ROOT / "tests" / "chatter.py", words)
     judge_run(run)
-    found = explain(run)
-    assert not [one for one in found if any(word in str(one) for word in WORDS)]
-    assert fault or not [one for one in found if one.severity != "note"]
+    explanation = explain(run)
+    assert not [finding for finding in explanation if any(word in str(finding) for word in WORDS)]
+    assert fault or not [finding for finding in explanation if finding.severity != "note"]
 
 
 @pytest.mark.parametrize(

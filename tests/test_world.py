@@ -46,9 +46,9 @@ def elements(world: World, node_id: str) -> object:
 
 def test_a_program_runs_unchanged_with_its_arguments_and_timers() -> None:
     world, alone = cluster("g_set.py"), cluster("g_set.py", "no-merge")
-    for each in (world, alone):
-        each.call("n0", {"type": "add", "element": 7})
-        each.advance(0.4)
+    for variant in (world, alone):
+        variant.call("n0", {"type": "add", "element": 7})
+        variant.advance(0.4)
     assert (elements(world, "n0"), elements(world, "n1")) == ([7], [])
     world.until(lambda: elements(world, "n1") == [7])
     assert world.time == 0.5

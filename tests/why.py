@@ -68,8 +68,8 @@ Cell = tuple[str, str]  # class and content
 
 def side_by_side(missing: Sequence[Step], kept: Sequence[Step]) -> Iterator[Row]:
     """Lays two runs side by side. Where they tell the same, perhaps later, they share a row."""
-    one, other = ([*map(str, run)] for run in (missing, kept))
-    for _, a, b, c, d in SequenceMatcher(None, one, other, autojunk=False).get_opcodes():
+    left, right = ([*map(str, run)] for run in (missing, kept))
+    for _, a, b, c, d in SequenceMatcher(None, left, right, autojunk=False).get_opcodes():
         yield from zip_longest(missing[a:b], kept[c:d])
 
 
@@ -89,13 +89,14 @@ def player(titles: Sequence[str], rows: Sequence[Row], helps: str = "") -> str:
         before, now = now, [step or last for step, last in zip(row, now, strict=True)]
         stage += tag("div", "".join(clusters(titles, now, before, length)), id=f"t{number}")
         choices.append(f"main:has(#s{number}:checked) #t{number}")
-        told = "".join(map(sentence, row[: 1 if number < parting else None]))
+        sentences = "".join(map(sentence, row[: 1 if number < parting else None]))
         if number == parting and not row[-1]:
-            told = sentence(row[0]) + tag("span", escape(helps.partition(". ")[0]), class_="good")
+            remedy = escape(helps.partition(". ")[0])
+            sentences = sentence(row[0]) + tag("span", remedy, class_="good")
         checked = "checked" if number == shown else ""
         button = f'<input type="radio" name="step" id="s{number}" {checked}>'
         kind = "cause" if any(step and step.is_cause for step in row) else "effect"
-        steps[number >= parting] += tag("label", button + told, class_=kind)
+        steps[number >= parting] += tag("label", button + sentences, class_=kind)
     if parting:
         summary = tag("summary", f"The {parting} steps until then, in both runs")
         steps[0] = tag("details", summary + steps[0])
@@ -134,7 +135,7 @@ def clusters(
         table = tag("tr", "".join(tag("th", head) for head in heads))
         for node_id in step.servers:
             row = tag("th", node_id)
-            views = (one.servers[node_id] for one in (step, last, *now))
+            views = (source.servers[node_id] for source in (step, last, *now))
             for cell, old, *others in zip_longest(*map(cells, views), fillvalue=("", "")):
                 is_other = any(cell != other for other in others)
                 mark = " new" * (cell != old) + " differs" * is_other
@@ -189,15 +190,15 @@ def link(rule: Rule) -> str:
 def page(rule: Rule) -> str:
     """Returns the page of a rule."""
     place = RULES.index(rule)
-    with tempfile.TemporaryDirectory() as one, tempfile.TemporaryDirectory() as other:
+    with tempfile.TemporaryDirectory() as first, tempfile.TemporaryDirectory() as second:
         missing, kept = (
             rule.run(Path(folder), rule.program, has_rule)
-            for folder, has_rule in ((one, False), (other, True))
+            for folder, has_rule in ((first, False), (second, True))
         )
     rows = [*side_by_side(missing.steps, kept.steps)]
     links = [tag("a", "All rules", href="index.html")]
-    links += [f"Before: {link(one)}" for one in RULES[:place][-1:]]
-    links += [f"Next: {link(one)}" for one in RULES[place + 1 :][:1]]
+    links += [f"Before: {link(earlier)}" for earlier in RULES[:place][-1:]]
+    links += [f"Next: {link(later)}" for later in RULES[place + 1 :][:1]]
     notes = [LEGEND, NO_OP if rule.program is raft else READ]
     notes += [CLOCK] if rule.options.get("has_clock") else []
     notes += [Y] if "write_y" in rule.directions() else []

@@ -98,8 +98,8 @@ class World:
         if message["body"]["type"] == "init_ok":
             self.ready.append(node.node_id)
             return
-        known = message["dest"] in self.nodes or message["dest"] in self.services
-        (self.mail if known else self.inbox).append(message)
+        is_server = message["dest"] in self.nodes or message["dest"] in self.services
+        (self.mail if is_server else self.inbox).append(message)
 
     def count_turn(self, node: InProcessNode, *work: object) -> None:
         """Counts a turn for some work, or for timers. AssertionError if the nodes never rest."""
@@ -121,19 +121,19 @@ class World:
         Errors of the program are raised here. ValueError if it does not call its node's main().
         """
         world, life = self, self._next_life(node_id)
-        made: list[InProcessNode] = []
+        instances: list[InProcessNode] = []
 
         class ProgramNode(InProcessNode):
             def __init__(self) -> None:
                 super().__init__(world, life)
-                made.append(self)
+                instances.append(self)
 
         with StandIns([str(program), *args], (node_module, "Node", ProgramNode), *THREADS):
             names = runpy.run_path(str(program), run_name="__main__")
         if names.get("time") is time:
             why = "only node.now() knows the test's time"
             warnings.warn(f"{program} uses `time`, but {why}", stacklevel=2)
-        running = [node for node in made if node.has_main]
+        running = [node for node in instances if node.has_main]
         if not running:
             raise ValueError(f"{program} must make a Node of node.py, and call its main()")
         self.nodes[node_id] = running[0]
@@ -223,12 +223,12 @@ class World:
     def until(self, condition: Callable[[], Any], seconds: float = 60.0) -> Any:
         """Advances time, timer by timer, until condition() is true. Returns its value."""
         end = self.time + seconds
-        while not (found := condition()):
+        while not (value := condition()):
             if self.mail:
                 self.deliver()
             else:
                 assert self._run_next(end), f"the condition did not hold within {seconds} s"
-        return found
+        return value
 
     def _run_next(self, end: float) -> bool:
         """Advances time to the next timer, and runs it. False if none is due until `end`."""

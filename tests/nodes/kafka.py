@@ -73,12 +73,12 @@ def main() -> None:
     @node.on("poll", blocking=True)
     def poll(msg: Message) -> None:
         """Answers with all messages from an offset of each key on."""
-        found = {}
+        polled = {}
         for key, start in msg["body"]["offsets"].items():
-            found[key] = [[offset, *entry] for offset, entry in catch_up(key)[start:] if entry]
-            if len(found[key]) > 2 and strikes("skip"):
-                del found[key][1]
-        some = {key: messages for key, messages in found.items() if messages}
+            polled[key] = [[offset, *entry] for offset, entry in catch_up(key)[start:] if entry]
+            if len(polled[key]) > 2 and strikes("skip"):
+                del polled[key][1]
+        some = {key: messages for key, messages in polled.items() if messages}
         node.reply(msg, {"type": "poll_ok", "msgs": some})
 
     @node.on("commit_offsets", blocking=True)
@@ -89,14 +89,14 @@ def main() -> None:
 
     @node.on("list_committed_offsets", blocking=True)
     def list_committed_offsets(msg: Message) -> None:
-        found = {}
+        offsets = {}
         for key in msg["body"]["keys"]:
             try:
-                found[key] = ask("read", f"committed/{key}")
+                offsets[key] = ask("read", f"committed/{key}")
             except RPCError as error:
                 if error.code != MISSING:
                     raise
-        node.reply(msg, {"type": "list_committed_offsets_ok", "offsets": found})
+        node.reply(msg, {"type": "list_committed_offsets_ok", "offsets": offsets})
 
     node.main()
 
