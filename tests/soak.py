@@ -36,7 +36,7 @@ from workbench.run.options import Options
 from workbench.run.record import Record
 from workbench.run.test import Run
 from workbench.search import workers
-from workbench.search.small import failure, judge_with_rules
+from workbench.search.failure import failure_of, judge_with_rules
 from workbench.search.workers import Aside
 
 # Options of the runs. One of the words between | is chosen, and a word before ? half of the time.
@@ -87,13 +87,13 @@ def words(seed: int, binary: str) -> list[str]:
     """Returns the arguments of `./maelstrom test` that run this seed."""
     rng, path = dice(seed, "shape"), Path(binary)
     has_constants = path.is_file() and "\nLOG_SIZE = " in path.read_text(errors="replace")
-    found = ["--bin", binary, "--seed", str(seed)]
+    argv = ["--bin", binary, "--seed", str(seed)]
     for word in f"{ALWAYS} {SMALL if has_constants else ''} {SHAPES[shape(seed)]}".split():
         parts = rng.choice(word.split("|")).split(",")
         chosen = [part for part in parts if part[-1] != "?" or rng.random() < 0.5]
         if chosen or not word.startswith("--"):
-            found.append(",".join(chosen).replace("?", ""))
-    return found
+            argv.append(",".join(chosen).replace("?", ""))
+    return argv
 
 
 class Outcome(NamedTuple):
@@ -106,27 +106,27 @@ class Outcome(NamedTuple):
     why: str = ""  # description of the failure, perhaps of several lines
 
 
-def simulate(opts: Options) -> Outcome:
+def simulate(options: Options) -> Outcome:
     """Runs a simulated test and judges it."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         (folder / "node-logs").mkdir()
-        run = Record(opts, folder)
+        run = Record(options, folder)
         Run(run).run()
         complaints = [*in_logs(folder)]
     verdict = judge_with_rules(run)
     types = [op.type for op in clients(run.history)]
     kind = why = ""
-    if found := failure(run):
-        kind, why = found.kind, sentence(run)
+    if failure := failure_of(run):
+        kind, why = failure.kind, sentence(run)
     elif verdict.valid is None and "ok" in types:
         kind, why = "unknown verdict", "\n".join(verdict.why[:1])
     elif complaints:
         kind, why = "traceback", f"a traceback: {complaints[0]}"
-    return Outcome(opts.seed, types.count("invoke"), types.count("ok"), kind, why)
+    return Outcome(options.seed, types.count("invoke"), types.count("ok"), kind, why)
 
 
-def outcome(binary: str, seed: int) -> Outcome:
+def run_seed(binary: str, seed: int) -> Outcome:
     """Runs a seed. An exception of the bench is an outcome, too."""
     try:
         return simulate(command_line.parse(words(seed, binary)))
@@ -134,9 +134,9 @@ def outcome(binary: str, seed: int) -> Outcome:
         return Outcome(seed, kind="bug in the bench", why=traceback.format_exc())
 
 
-def apart(binary: str, seed: int) -> Outcome:
+def run_apart(binary: str, seed: int) -> Outcome:
     """Runs a seed in a process of its own: only a main thread gets signals, and Dask has none."""
-    code = f"import json, soak; print(json.dumps(soak.outcome({binary!r}, {seed})))"
+    code = f"import json, soak; print(json.dumps(soak.run_seed({binary!r}, {seed})))"
     done = subprocess.run([sys.executable, "-c", code], stdout=subprocess.PIPE, check=True)
     return Outcome(*json.loads(done.stdout))
 
@@ -172,9 +172,10 @@ def main(argv: list[str]) -> int:
 
     def work(pipe: Connection) -> None:
         with on_dask(given.dask) if given.dask else workers.start(given.workers) as executor:
+            run = run_apart if given.dask else run_seed
             seeds = range(given.first, given.first + given.seeds)
-            for found in executor.map(partial(apart if given.dask else outcome, given.bin), seeds):
-                pipe.send(found)
+            for outcome in executor.map(partial(run, given.bin), seeds):
+                pipe.send(outcome)
 
     def progress() -> str:
         pace = 60 * ran / max(time.monotonic() - start, 0.001)
@@ -186,13 +187,13 @@ def main(argv: list[str]) -> int:
     try:
         with interruptible():
             while ran < given.seeds:
-                found = aside.pipe.recv()
-                ran, operations, ok = ran + 1, operations + found.operations, ok + found.ok
-                if found.kind:
-                    failed[found.kind] += 1
-                    command = shlex.join(["./maelstrom", "test", *words(found.seed, given.bin)])
-                    name = f"seed {found.seed} ({shape(found.seed)})"
-                    console.print(f"{name}: {found.why}\n    {command}", RED)
+                outcome = aside.pipe.recv()
+                ran, operations, ok = ran + 1, operations + outcome.operations, ok + outcome.ok
+                if outcome.kind:
+                    failed[outcome.kind] += 1
+                    command = shlex.join(["./maelstrom", "test", *words(outcome.seed, given.bin)])
+                    name = f"seed {outcome.seed} ({shape(outcome.seed)})"
+                    console.print(f"{name}: {outcome.why}\n    {command}", RED)
                     console.flush()
                 if time.monotonic() - shown >= console.progress_interval:
                     shown = time.monotonic()

@@ -49,7 +49,7 @@ def test_each_command_does_what_readme_says(tmp_path: Path) -> None:
     solution = "#!/usr/bin/env python3\nfrom raft import Server\nServer().node.main()\n"
     for name, text in [("kv.py", solution), *re.findall(FILE, README)]:
         runnable(folder / name, text)
-    commands = [" ".join(found) for found in re.findall(COMMAND, README + NODES, re.MULTILINE)]
+    commands = [" ".join(match) for match in re.findall(COMMAND, README + NODES, re.MULTILINE)]
     tests = [command for command in commands if "--bin echo/node" not in command]  # that is in Go
     assert len(tests) >= 17
     with ThreadPoolExecutor(AT_ONCE) as pool:

@@ -22,10 +22,12 @@ from terminal import ENVIRONMENT, ROOT, runnable
 from workbench.explain import reasons
 from workbench.run import command_line, options
 from workbench.run.options import Options
-from workbench.search import shared, small, workers
+from workbench.search import report, shared, workers
+from workbench.search.attempt import attempt
+from workbench.search.failure import INVALID, Failure, failure_of
 from workbench.search.finder import Finder, Order
 from workbench.search.shared import Usage, in_arguments
-from workbench.search.tiny import tiny as draw
+from workbench.search.trials import draw
 
 RIGHT = {  # arguments of right nodes
     "broadcast": "-w broadcast --nemesis partition",
@@ -64,15 +66,15 @@ def test_a_lost_message_is_told_in_a_few_lines(
     monkeypatch.setattr(workers, "start", lambda _: AtOnce())
     opts = parsed("broadcast", RIGHT["broadcast"], "no-retry")
     search = Finder(tmp_path, opts.seed)
-    search.find(Order(opts, 0, 10, small.Failure(small.INVALID, [anomaly])))
+    search.find(Order(opts, 0, 10, Failure(INVALID, [anomaly])))
     assert search.best
     if anomaly == "lost":
-        texts = [line.text for line in search.best.told]
+        texts = [line.text for line in search.best.lines]
         assert len(texts) <= 10
         assert any("gossip" in text and "partition" in text for text in texts)
-    again = command_line.parse(options.words(search.best.opts))
-    found = small.attempt(again, tmp_path / "again")
-    assert found and found.told == search.best.told
+    again = command_line.parse(options.words(search.best.options))
+    run = attempt(again, tmp_path / "again")
+    assert run and run.lines == search.best.lines
 
 
 @pytest.mark.parametrize(("name", "fault"), [("broadcast", "no-gossip"), ("kafka", "skip")])
@@ -80,24 +82,24 @@ def test_more_time_to_recover_may_change_what_the_last_reads_show(
     name: str, fault: str, tmp_path: Path
 ) -> None:
     opts = replace(parsed(name, f"-w {name} --time-limit 5 --rate 100", fault), recovery=1.0)
-    found = small.attempt(opts, tmp_path / "run")
-    assert found and found.is_sure == (name == "kafka")
+    run = attempt(opts, tmp_path / "run")
+    assert run and run.is_sure == (name == "kafka")
 
 
 @pytest.mark.parametrize(
-    ("times", "told"),
+    ("times", "advice"),
     [(3, "This repeats it:\n"), (1, "This repeated it in 1 of 3 runs:\n"),
      (0, "This is rare: the same test then passed 3 times.\n"), (None, "To try it again:\n")],
 )
 def test_a_command_is_shown_with_how_often_it_repeats_the_failure(
-    times: int | None, told: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    times: int | None, advice: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     opts = parsed("unique_ids", "-w unique-ids --rate 50 --time-limit 1", "duplicate")
-    run = small.attempt(opts, tmp_path / "run")
+    run = attempt(opts, tmp_path / "run")
     assert run
-    text = small.tell(run._replace(times=times), tmp_path / "run")
-    assert told in text and ("test -w unique-ids" in text) == (times != 0)
+    text = report.of_small_run(run._replace(repeated=times), tmp_path / "run")
+    assert advice in text and ("test -w unique-ids" in text) == (times != 0)
 
 
 @pytest.mark.parametrize("name", RIGHT)
@@ -105,7 +107,7 @@ def test_a_right_node_fails_in_no_small_run(name: str, tmp_path: Path) -> None:
     opts, rng = parsed(name, RIGHT[name]), Random(name)
     for number in range(40):
         tiny = draw(opts, rng)
-        assert not small.attempt(tiny, tmp_path / str(number)), options.words(tiny)
+        assert not attempt(tiny, tmp_path / str(number)), options.words(tiny)
 
 
 def wrong(folder: Path) -> Path:
@@ -215,7 +217,7 @@ def test_a_node_that_a_small_test_lacks_is_no_fault(tmp_path: Path) -> None:
     program = "node.on_init(lambda: node.send('n3', {'type': 'hello'}))"
     for word, is_fault in ("", True), ("--small", False):
         run = simulate(tmp_path, program, f"-w echo --time-limit 1 {word}")
-        assert run.facts.broken and bool(small.failure(run)) == is_fault
+        assert run.facts.broken and bool(failure_of(run)) == is_fault
 
 
 def test_it_is_told_at_once_if_no_operation_is_ok(tmp_path: Path) -> None:

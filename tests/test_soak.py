@@ -35,9 +35,9 @@ def mutant(tmp_path: Path) -> Path:
 
 
 def test_a_mutant_is_found_and_the_printed_command_repeats_it(tmp_path: Path, mutant: Path) -> None:
-    found = soak(tmp_path, "--bin", mutant, "--seeds", 6)
-    out, _ = found.communicate()
-    assert found.returncode == 1, out
+    process = soak(tmp_path, "--bin", mutant, "--seeds", 6)
+    out, _ = process.communicate()
+    assert process.returncode == 1, out
     failure = re.search(r"seed \d+ \(\w+\): (.*)\n(?s:.*?)    \./maelstrom (.*)", out)
     assert failure
     status, again, _ = maelstrom(tmp_path, *shlex.split(failure[2]))

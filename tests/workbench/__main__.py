@@ -18,14 +18,16 @@ from .files import edn, store
 from .files.finding import Finding
 from .files.history import shorten
 from .judge.verdict import VERDICTS, Verdict
-from .run import command_line, options
+from .run import command_line
 from .run.arguments import CRASHED
 from .run.console import GREEN, RED, YELLOW, Console
-from .run.options import Options
+from .run.options import Options, numbered
 from .run.record import Record
 from .run.results import ABORTED
 from .run.test import Run
-from .search import Search, small
+from .search import Search
+from .search.attempt import SmallRun
+from .search.failure import judge_with_rules
 
 LONG = 500  # characters of the line of --quiet
 LAST_LINES = {
@@ -37,41 +39,41 @@ LAST_LINES = {
 
 def test(argv: list[str]) -> int:
     """Runs --test-count tests, up to the first that is not valid; returns the exit status."""
-    opts = command_line.parse(argv)
+    options = command_line.parse(argv)
     status = 0
-    for number in range(opts.test_count):
-        if status := run(options.numbered(opts, number)):
+    for number in range(options.test_count):
+        if status := run(numbered(options, number)):
             break
     return status
 
 
-def run(opts: Options) -> int:
+def run(options: Options) -> int:
     """Runs one test, prints and writes its results; returns the exit status."""
-    console = Console(is_quiet=opts.quiet)
-    record = Record(opts, store.make(opts.workload))
-    nodes = "1 node" if opts.node_count == 1 else f"{opts.node_count} nodes"
-    console.info("workbench", f"{opts.bin} with {nodes}, --seed {opts.seed}")
-    for note in opts.notes:
+    console = Console(is_quiet=options.quiet)
+    record = Record(options, store.make(options.workload))
+    nodes = "1 node" if options.node_count == 1 else f"{options.node_count} nodes"
+    console.info("workbench", f"{options.bin} with {nodes}, --seed {options.seed}")
+    for note in options.notes:
         console.info("workbench", note)
     search = Search(record, console)
     search.before()
-    Run(record, console, None if opts.simulate else search.beside).run()
+    Run(record, console, None if options.simulate else search.beside).run()
     console.info("workbench", "analyzing the history...")
     try:
-        verdict = small.judge_with_rules(record)
+        verdict = judge_with_rules(record)
     except (AttributeError, TypeError, ValueError):
-        if opts.operations:
-            return fail(f"--operations has a value that {opts.workload} cannot judge")
+        if options.operations:
+            return fail(f"--operations has a value that {options.workload} cannot judge")
         raise
-    full = save(record, verdict.files)
-    found = explain(record)
+    disk_error = save(record, verdict.files)
+    findings = explain(record)
 
-    console.print(f"{edn.pretty(record.results)}\n", is_shown=opts.verbose)
-    for text in conclusion(record, found):
+    console.print(f"{edn.pretty(record.results)}\n", is_shown=options.verbose)
+    for text in conclusion(record, findings):
         console.print(text)
     has_page = (record.history or not verdict.valid) and store.wants_report()
     best = search.after()
-    is_valid = verdict.valid and not (best and opts.strict)
+    is_valid = verdict.valid and not (best and options.strict)
     status, colour, last_line = LAST_LINES[is_valid]
     if crash := record.facts.crash:
         status, colour = CRASHED, RED
@@ -85,22 +87,23 @@ def run(opts: Options) -> int:
         console.print(f"{test} failed, as shown above.", YELLOW)
     console.print(last_line, colour)
     console.flush()
-    if opts.quiet:
-        Console().print(brief(verdict, found, best))
-    if full:
-        raise full
-    record.write_results(found)
+    if options.quiet:
+        Console().print(brief(verdict, findings, best))
+    if disk_error:
+        raise disk_error
+    record.write_results(findings)
     store.write(record.folder / store.LOG, "".join(console.log))
     if has_page:
-        page.draw(record, found)
+        page.draw(record, findings)
     console.close()
     return status
 
 
-def brief(verdict: Verdict, found: Sequence[Finding], best: small.Small | None) -> str:
+def brief(verdict: Verdict, findings: Sequence[Finding], best: SmallRun | None) -> str:
     """Returns the verdict and the first reason for it, in one line."""
     word = VERDICTS[verdict.valid] + ", but a small test failed" * bool(verdict.valid and best)
-    reasons = [best.why] if best else [one.text for one in found if one.severity != "note"]
+    faults = [finding.text for finding in findings if finding.severity != "note"]
+    reasons = [best.why] if best else faults
     if (verdict.valid and not best) or not reasons:
         return word
     return f"{word}: {shorten(' '.join(reasons[0].split()), LONG)}"

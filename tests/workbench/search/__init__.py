@@ -6,6 +6,14 @@ What counts as small is what a reader sees: the lines of the run's listing.
 A failure is a *guess* if it was found in other circumstances than those of the given test: nodes
 had less time to recover, or were simulated, both of which is faster. Each small test is repeated
 before it is shown. That proves a guess, and tells how often the test fails.
+
+    finder    the loop of the search: which test is tried next, and which run is the best
+    trials    draws new tests, and shrinks one that failed
+    attempt   runs one test
+    failure   says how a test failed
+    report    words what is shown
+    workers   the processes, and the room that the machine has for them
+    shared    notices tests that disturb each other
 """
 
 from __future__ import annotations
@@ -24,9 +32,11 @@ from ..files import store
 from ..judge.verdict import get
 from ..run.console import Console
 from ..run.record import Record
+from . import report
+from .attempt import SmallRun, until_failure
+from .failure import Failure, failure_of
 from .finder import LOOK, Finder, Order
 from .shared import in_arguments
-from .small import Failure, Small, failure, itself, tell, until_failure
 from .workers import Aside
 
 # Longest search after a test in seconds, by whether it was valid, and whether it was simulated
@@ -50,11 +60,11 @@ class Search:
         self._aside: Aside | None = None
         self._runs = 0  # small tests that were tried
         self._is_told = False  # whether the best run was shown while the test ran
-        self.best: Small | None = None
-        opts = test.options
-        has_operations = opts.rate > 0 and not opts.is_small
-        self._is_wanted = store.wants_report() and opts.search != 0 and has_operations
-        if self._is_wanted and (path := in_arguments(opts)):
+        self.best: SmallRun | None = None
+        options = test.options
+        has_operations = options.rate > 0 and not options.is_small
+        self._is_wanted = store.wants_report() and options.search != 0 and has_operations
+        if self._is_wanted and (path := in_arguments(options)):
             self._refuse(path)
 
     def _refuse(self, shared: str) -> None:
@@ -77,10 +87,10 @@ class Search:
 
         A short test needs no search beside it.
         """
-        opts = self._test.options
-        if self._is_wanted and not opts.simulate and opts.time_limit >= SHORT:
-            self._given = replace(opts, time_limit=min(opts.time_limit, LONGEST))
-            if self._order(Order(self._given)).poll(min(FIRST, opts.time_limit / 6)):
+        options = self._test.options
+        if self._is_wanted and not options.simulate and options.time_limit >= SHORT:
+            self._given = replace(options, time_limit=min(options.time_limit, LONGEST))
+            if self._order(Order(self._given)).poll(min(FIRST, options.time_limit / 6)):
                 self._receive()
 
     async def beside(self) -> None:
@@ -88,14 +98,14 @@ class Search:
 
         That is the first fault of a message, operations of which none is ok, and a small test.
         """
-        test, told, start = self._test, set[str](), None
+        test, topics, start = self._test, set[str](), None  # those that were told
         while True:
             await asyncio.sleep(max(LOOK, now() / 20))  # to look at a long history takes longer
-            faults = (one for one in test.facts.live.values() if one.severity == "warning")
-            for what, text in ("fault", next(map(str, faults), "")), ("kind", self._none_yet()):
-                if text and what not in told:
+            faults = (fault for fault in test.facts.live.values() if fault.severity == "warning")
+            for topic, text in ("fault", next(map(str, faults), "")), ("kind", self._none_yet()):
+                if text and topic not in topics:
                     self._tell(text)
-                    told.add(what)
+                    topics.add(topic)
             if self._aside and start is None and (start := until_ok(test)) is not None:
                 self._order(Order(self._given, start))
             if self._aside and self._aside.pipe.poll():
@@ -122,37 +132,25 @@ class Search:
         self._aside.end()
         self._aside = None
         if self.best and not self._test.facts.end:
-            self._tell(f"A small test fails:\n{tell(self.best, self._test.folder)}")
+            self._tell(f"A small test fails:\n{report.of_small_run(self.best, self._test.folder)}")
             self._is_told = True
 
-    def after(self) -> Small | None:
+    def after(self) -> SmallRun | None:
         """Tells the smallest run that failed: a small test, or what matters of the given one.
 
         If neither is short, the search goes on. Files of a small test are in the folder of the
         given one.
         """
-        run, opts = self._test, self._test.options
-        wanted, is_valid = failure(run), get(run.results, "valid?") is True
-        lines = [] if self.best else itself(run)
-        seconds = SECONDS[is_valid, opts.simulate] if opts.search is None else opts.search
-        is_short = len(run.messages) <= FEW or 0 < len(lines) <= FEW
-        is_needed = bool(wanted and run.steps) and not is_short
-        if opts.search and not wanted:  # also if too few operations were ok
-            is_needed = True
-        elif is_valid:  # many tests do the same as a search
-            is_needed = opts.test_count == 1
-        is_wanted = self._is_wanted and not (run.facts.cut_short or self._console.lost)
-        if is_wanted and is_needed and not self.best:
-            if seconds:
-                self._go_on(wanted, seconds)
-            elif (get(run.results, "availability", "ok-fraction") or 0) > MOSTLY:
-                self._console.print("Rare faults may hide here: --search 60 looks for them.")
+        run, wanted = self._test, failure_of(self._test)
+        lines = [] if self.best else report.of_given_run(run)
+        if self._is_worth_more(wanted, lines):
+            self._go_on(wanted)
         if self._aside:
             self._aside.end()
         if self.best and not self._is_told:
             if wanted and not self.best.failure.is_like(wanted):
                 self._console.print("No small test failed in the same way, but one in another way:")
-            self._console.print(tell(self.best, run.folder))
+            self._console.print(report.of_small_run(self.best, run.folder))
         elif lines:
             self._console.print("\n".join(["", *lines, ""]))
         if self.best:
@@ -160,9 +158,25 @@ class Search:
                 page.write(run.folder / store.SMALL)
         return self.best
 
-    def _go_on(self, wanted: Failure | None, seconds: float) -> None:
+    def _is_worth_more(self, wanted: Failure | None, lines: list[str]) -> bool:
+        """Tells whether to search after the test, which has this failure and these lines."""
+        run, options = self._test, self._test.options
+        if self.best or not self._is_wanted or run.facts.cut_short or self._console.lost:
+            return False
+        if wanted:
+            is_short = len(run.messages) <= FEW or 0 < len(lines) <= FEW
+            return bool(run.steps) and not is_short
+        # Many tests do the same as a search.
+        return options.search is not None or (run.valid is True and options.test_count == 1)
+
+    def _go_on(self, wanted: Failure | None) -> None:
         """Searches after a test. Ctrl-C ends only the search."""
         run = self._test
+        seconds = run.options.search or SECONDS[run.valid is True, run.options.simulate]
+        if not seconds:
+            if (get(run.results, "availability", "ok-fraction") or 0) > MOSTLY:
+                self._console.print("Rare faults may hide here: --search 60 looks for them.")
+            return
         with suppress(Interrupted), interruptible():
             what = f"Looking for a small test that fails{', too' * bool(wanted)}"
             self._console.print(f"{what}: up to {seconds:g} s, or until Ctrl-C")

@@ -21,12 +21,13 @@ from ..run.nodes.program import can_be_simulated
 from ..run.options import Options
 from ..run.workloads import WORKLOADS
 from . import workers
+from .attempt import REPEATS, SmallRun, attempt
+from .failure import INVALID, Failure
 from .shared import Usage
-from .small import INVALID, TRIES, Failure, Small, attempt
-from .tiny import less, tiny
+from .trials import draw, shrink
 
 LOOK = 0.03  # seconds between two looks at a test, and at the cores
-SHORT = 1.0  # seconds of recovery in a first try
+SHORT_RECOVERY = 1.0  # seconds of recovery in a first try
 PAUSE = 1.0  # seconds from one run to the next that is repeated
 PLACES = 24  # tests at a time; most of them wait for their nodes
 FRESH = 0.25  # part of the tests that are new, while another one is made smaller
@@ -38,7 +39,7 @@ PATIENCE = [(-math.inf, 0.0), (0, 4), (1, 12), (2, MOST), (10, math.inf)]
 
 
 class Order(NamedTuple):
-    """What to look for."""
+    """Tells the finder which test is given, and which failure to look for."""
 
     given: Options
     start: float | None = None  # seconds that nodes need until they can answer, if that is known
@@ -50,24 +51,30 @@ class Order(NamedTuple):
 class Candidate:
     """A small run that may be shown, and the runs of the same test that repeat it."""
 
-    run: Small
+    run: SmallRun
     is_guess: bool
-    repeats: list[Small | None] = field(default_factory=list)
+    repeats: list[SmallRun | None] = field(default_factory=list)
 
 
 class Finder:
-    """Finds the smallest test that fails."""
+    """Finds the smallest test that fails.
+
+    1. `_draw` draws tests until one fails. That is the current run.
+    2. Then it mostly takes parts of the current run. `_take` lets a smaller failure replace it.
+    3. `_next` has a run repeated when it is small enough, or if it is only a guess.
+    4. `_decide` makes it the best run, unless it was a guess that no repetition proves.
+    """
 
     def __init__(self, folder: Path, seed: int) -> None:
         self._folder, self._random = folder, Random(seed)
         self.runs = 0
         self.wanted: Failure | None = None  # how a run should fail; the first failure tells it
-        self.best: Small | None = None
+        self.best: SmallRun | None = None
         self._since = math.inf  # when the first failure was found that is no guess
-        self._current: Small | None = None  # the run that is made smaller
-        self._less: Iterator[Options] = iter(())  # tests that do less than that one
+        self._current: SmallRun | None = None  # the run that is made smaller
+        self._smaller: Iterator[Options] = iter(())  # tests that do less than that one
         self._tried = 0  # how many of them have been tried
-        self._last: Candidate | None = None  # the newest one
+        self._candidate: Candidate | None = None  # the last run that was chosen to be repeated
         self._due = deque[Candidate]()  # a test for each repetition that has not begun
         self._next_repeat = 0.0
         self._usage = Usage(folder)
@@ -83,23 +90,23 @@ class Finder:
     def find(self, order: Order, pipe: Connection | None = None) -> None:
         """Searches until a run is good enough, or the time is over."""
         self._begin(order)
-        running = dict[Future[Small | None], Candidate | None]()
+        running = dict[Future[SmallRun | None], Candidate | None]()
         executor, room = workers.start(PLACES), workers.Room()
         while time.monotonic() < self._end and not (self._is_good(self.best) or self.shared):
             if pipe and pipe.poll():
                 self._begin(pipe.recv())
             if len(running) < PLACES and room.has_another(len(running), bool(self._due)):
-                opts, candidate = self._next()
+                options, candidate = self._next()
                 self.runs += 1
                 folder = self._folder / str(self.runs)
-                running[executor.submit(attempt, opts, folder)] = candidate
+                running[executor.submit(attempt, options, folder)] = candidate
             pause = 0 if self._due else LOOK
             for future in wait(running, pause, FIRST_COMPLETED).done:
                 self._take(future.result(), running.pop(future))
             self.shared = self._usage.shared()
         run = self._current
         if run and not self.best and not self._is_guess(run):
-            self.best = run._replace(times=TRIES if run.opts.simulate else None)
+            self.best = run._replace(repeated=REPEATS if run.options.simulate else None)
 
     def _begin(self, order: Order) -> None:
         self._order = order
@@ -115,17 +122,17 @@ class Finder:
         )  # fmt: skip
         self.wanted = order.wanted or self.wanted
 
-    def _is_guess(self, run: Small) -> bool:
+    def _is_guess(self, run: SmallRun) -> bool:
         given = self._given
-        return run.opts.simulate != given.simulate or not (
-            run.is_sure or run.opts.recovery == given.recovery
+        return run.options.simulate != given.simulate or not (
+            run.is_sure or run.options.recovery == given.recovery
         )
 
-    def _is_good(self, run: Small | None) -> bool:
+    def _is_good(self, run: SmallRun | None) -> bool:
         """Tells whether a run can be shown. The longer a search takes, the longer it may be."""
         passed = time.monotonic() - self._since
         most = [lines for seconds, lines in PATIENCE if seconds <= passed][-1]
-        return run is not None and self._is_wanted(run) and len(run.told) <= most
+        return run is not None and self._is_wanted(run) and len(run.lines) <= most
 
     def _next(self) -> tuple[Options, Candidate | None]:
         """Returns the next test, and the run that it repeats, if any.
@@ -133,21 +140,21 @@ class Finder:
         A run is repeated before it is shown. A guess is repeated at once, as that may take long.
         """
         now, run, given = time.monotonic(), self._current, self._given
-        if run and (not self._last or self._last.run is not run):
+        if run and (not self._candidate or self._candidate.run is not run):
             is_guess = self._is_guess(run)
             if now >= self._next_repeat if is_guess else self._is_good(run):
-                self._last, self._next_repeat = Candidate(run, is_guess), now + PAUSE
-                self._due += [self._last] * TRIES
+                self._candidate, self._next_repeat = Candidate(run, is_guess), now + PAUSE
+                self._due += [self._candidate] * REPEATS
         if not self._due:
             return self._draw(), None
         candidate = self._due.popleft()
-        opts = replace(candidate.run.opts, simulate=given.simulate, recovery=given.recovery)
-        return opts, candidate
+        options = replace(candidate.run.options, simulate=given.simulate, recovery=given.recovery)
+        return options, candidate
 
     def _draw(self) -> Options:
         """Returns the next test to try: with less than the last one that failed, or a new one."""
         if self._current and self._random.random() > FRESH:
-            if new := next(self._less, None):
+            if new := next(self._smaller, None):
                 self._tried += 1
                 return new
             self._current = None
@@ -155,20 +162,20 @@ class Finder:
         if self._simulates and self._random.random() > REAL:
             given = replace(given, simulate=True)
         if WORKLOADS[given.workload].last and not given.simulate:
-            given = replace(given, recovery=SHORT)
+            given = replace(given, recovery=SHORT_RECOVERY)
         least = 1.0
         if not (self.best or self._current) and self.runs % 2:
             least += self.runs / HARD
-        return tiny(given, self._random, self._order.start or 0, least)
+        return draw(given, self._random, self._order.start or 0, least)
 
-    def _is_wanted(self, run: Small) -> bool:
+    def _is_wanted(self, run: SmallRun) -> bool:
         return not self.wanted or run.failure.is_like(self.wanted)
 
-    def _rank(self, run: Small) -> tuple[float, ...]:
+    def _rank(self, run: SmallRun) -> tuple[float, ...]:
         """The smallest run is the best one, if it fails as is wanted."""
         return not self._is_wanted(run), *run.size
 
-    def _take(self, run: Small | None, candidate: Candidate | None) -> None:
+    def _take(self, run: SmallRun | None, candidate: Candidate | None) -> None:
         """Takes the outcome of a test.
 
         A node that cannot serve at all is told by the given test.
@@ -181,21 +188,22 @@ class Finder:
             if not self._current or self._rank(run) < self._rank(self._current):
                 self._current = run
                 parts = run.until_failure, run.steps, run.guilty
-                self._less, self._tried = less(*parts, self._random, self._tried), 0
+                self._smaller, self._tried = shrink(*parts, self._random, self._tried), 0
         if candidate:
             candidate.repeats.append(run)
-            if len(candidate.repeats) == TRIES:
+            if len(candidate.repeats) == REPEATS:
                 self._decide(candidate)
 
     def _decide(self, candidate: Candidate) -> None:
         """Decides on a run whose test was repeated."""
         run = candidate.run
-        again = [same for same in candidate.repeats if same and same.failure.is_like(run.failure)]
-        if not again and candidate.is_guess:  # it was wrong
-            self._simulates = self._simulates and not run.opts.simulate
+        repeats = [other for other in candidate.repeats
+                   if other and other.failure.is_like(run.failure)]  # fmt: skip
+        if not repeats and candidate.is_guess:  # it was wrong
+            self._simulates = self._simulates and not run.options.simulate
             self._current = None if self._current is run else self._current
             return
-        best = min(again if candidate.is_guess else [run, *again], key=self._rank)
-        best = best._replace(times=len(again))
+        best = min(repeats if candidate.is_guess else [run, *repeats], key=self._rank)
+        best = best._replace(repeated=len(repeats))
         if not self.best or self._rank(best) < self._rank(self.best):
             self.best = best

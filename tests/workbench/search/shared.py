@@ -1,4 +1,4 @@
-"""What nodes of several small tests share, and so disturb each other: a port, or a file."""
+"""Finds a port or a file that nodes of several small tests share, which spoils these tests."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ DRAWN_FROM = 32768  # the first port that Linux gives to a program which asks fo
 WRITES = os.O_WRONLY | os.O_RDWR
 
 
-def in_arguments(opts: Options) -> str:
+def in_arguments(options: Options) -> str:
     """Returns a path in the arguments of the nodes that all tests would use; "" for none."""
-    return next((word for word in opts.args if "/" in word and "{run}" not in word), "")
+    return next((word for word in options.args if "/" in word and "{run}" not in word), "")
 
 
 class Usage:
-    """What nodes of tests use outside of their folders, which are in the given one.
+    """The files and ports that nodes use outside of the folders of their tests.
 
-    These are the files that they write, and the ports that they have chosen. Only Linux tells this.
+    Those folders are in the given one. Only Linux tells this.
     """
 
     def __init__(self, folder: Path) -> None:

@@ -76,7 +76,7 @@ class Room:
 
     def __init__(self) -> None:
         self._free, self._begun, self._count = memory(), 0.0, 0
-        self._each = 0  # bytes that the first test has taken
+        self._size = 0  # bytes that the first test has taken
 
     def has_another(self, running: int, is_urgent: bool) -> bool:
         """Returns whether one more may begin, which then counts. One may always run.
@@ -85,9 +85,9 @@ class Room:
         """
         used, passed = self._free - memory(), time.monotonic() - self._begun
         if self._count == 1:
-            self._each = used
-        is_known = passed > GROWTH or (self._count > 1 and self._each < LARGE)
-        has_room = is_known and used + self._each < MEMORY
+            self._size = used
+        is_known = passed > GROWTH or (self._count > 1 and self._size < LARGE)
+        has_room = is_known and used + self._size < MEMORY
         if running and not (has_room and (is_urgent or passed > PACE or has_core())):
             return False
         self._begun, self._count = time.monotonic(), self._count + 1

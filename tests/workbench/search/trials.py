@@ -1,4 +1,4 @@
-"""Which tests the search for a small run tries: tiny ones, and parts of one that failed."""
+"""Which tests the search for a small run tries: new ones, and parts of one that failed."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from dataclasses import replace
 from itertools import islice
 from random import Random
 
-from ..run import options, schedule
-from ..run.options import Options
+from ..run import schedule
+from ..run.options import Options, parser
 from ..run.schedule import Step
 from ..run.workloads import WORKLOADS
 
@@ -20,7 +20,7 @@ SHORTEST = 0.1  # seconds; real nodes do not repeat what depends on less
 OF_DRAWN = "rate", "key_count", "max_txn_length", "max_writes_per_key"  # without effect on others
 
 
-def tiny(given: Options, rng: Random, start: float = 0, least: float = 1) -> Options:
+def draw(given: Options, rng: Random, start: float = 0, least: float = 1) -> Options:
     """Draws a test. Half of them have about the `least` size, a quarter twice that, and so on.
 
     Nodes that are right in the given test pass it. It has no more nodes, and only faults that the
@@ -47,81 +47,81 @@ def tiny(given: Options, rng: Random, start: float = 0, least: float = 1) -> Opt
     seconds *= 1 + 2 * start if nemesis else 1
     is_idle = nemesis and rng.random() < 0.3  # some faults need a time without operations
     count = rng.uniform(1, 4 * (min(size, 2) if is_idle else size) + 1)
-    opts = replace(
+    test = replace(
         given, seed=rng.randrange(100_000), node_count=nodes,
         concurrency=nodes * WORKLOADS[given.workload].threads_per_node * rng.choice([1, 1, 2, 4]),
         time_limit=rounded(start + seconds), rate=rounded(count / seconds),
         latency=latency, latency_dist=dist, nemesis=nemesis,
     )  # fmt: skip
     if nemesis:
-        opts = replace(opts, nemesis_interval=rounded(seconds * rng.choice([0.1, 0.25, 0.5])))
+        test = replace(test, nemesis_interval=rounded(seconds * rng.choice([0.1, 0.25, 0.5])))
     if WORKLOADS[given.workload].knows("txn"):
-        opts = replace(
-            opts, key_count=rng.choice([1, 2, given.key_count]),
+        test = replace(
+            test, key_count=rng.choice([1, 2, given.key_count]),
             max_txn_length=rng.choice([1, 2, given.max_txn_length]),
         )  # fmt: skip
-    return opts
+    return test
 
 
-def less(
-    failed: Options, steps: Sequence[Step], guilty: Sequence[Step], rng: Random, done: int = 0
+def shrink(
+    failed: Options, steps: Sequence[Step], guilty: Sequence[Step], rng: Random, tried: int = 0
 ) -> Iterator[Options]:
     """Yields tests that do less than one that failed: great steps first (delta debugging).
 
-    `steps` are its operations, and the `guilty` ones contradict each other. The first `done` of the
-    tests come last: they did not fail when there was still more in them. At the end all come once
-    more, with other seeds.
+    `steps` are its operations, and the `guilty` ones contradict each other. The first `tried` tests
+    come last: they did not fail when there was still more in them. At the end all come once more,
+    with other seeds.
     """
     parts = failed, steps, guilty
-    yield from islice(_less(*parts), done, None)
-    yield from islice(_less(*parts), done)
-    for opts in _less(*parts):
-        yield replace(opts, seed=rng.randrange(100_000))
+    yield from islice(_smaller(*parts), tried, None)
+    yield from islice(_smaller(*parts), tried)
+    for test in _smaller(*parts):
+        yield replace(test, seed=rng.randrange(100_000))
 
 
-def _less(failed: Options, steps: Sequence[Step], guilty: Sequence[Step]) -> Iterator[Options]:
+def _smaller(failed: Options, steps: Sequence[Step], guilty: Sequence[Step]) -> Iterator[Options]:
     nodes, clients = failed.node_count, failed.concurrency // failed.node_count
-    each = WORKLOADS[failed.workload].threads_per_node
-    plain = {name: options.parser().get_default(name) for name in OF_DRAWN}
-    opts = replace(failed, operations=schedule.text(steps), **plain) if steps else failed
+    fewest = WORKLOADS[failed.workload].threads_per_node
+    defaults = {name: parser().get_default(name) for name in OF_DRAWN}
+    test = replace(failed, operations=schedule.text(steps), **defaults) if steps else failed
     if steps:  # nodes may fail by themselves
-        yield replace(opts, operations="", rate=0)
-    if opts.nemesis:
-        yield replace(opts, nemesis=())
-    if clients > each:
-        yield replace(opts, concurrency=nodes * each)
+        yield replace(test, operations="", rate=0)
+    if test.nemesis:
+        yield replace(test, nemesis=())
+    if clients > fewest:
+        yield replace(test, concurrency=nodes * fewest)
     if nodes > 1:
-        yield replace(opts, node_count=nodes - 1, concurrency=(nodes - 1) * clients)
+        yield replace(test, node_count=nodes - 1, concurrency=(nodes - 1) * clients)
     if guilty:
-        yield replace(opts, operations=schedule.text(guilty))
+        yield replace(test, operations=schedule.text(guilty))
     if steps and steps[0].time > SHORTEST:
-        yield faster(opts, steps, steps[0].time, 1)
-    if opts.time_limit > 2 * SHORTEST:
-        yield faster(opts, steps, 0, 2)
+        yield _faster(test, steps, steps[0].time, 1)
+    if test.time_limit > 2 * SHORTEST:
+        yield _faster(test, steps, 0, 2)
     texts = [schedule.text([step]) for step in steps]
     size = len(steps)
     while size := size // 2:
         for first in range(0, len(steps), size):
             if rest := texts[:first] + texts[first + size :]:
-                yield replace(opts, operations=" ".join(rest))
+                yield replace(test, operations=" ".join(rest))
     for number, step in enumerate(steps):
         txn = step.value if step.f == "txn" else []
         for place in range(len(txn)) if len(txn) > 1 else ():
             shorter = schedule.text([step._replace(value=txn[:place] + txn[place + 1 :])])
             rest = [*texts[:number], shorter, *texts[number + 1 :]]
-            yield replace(opts, operations=" ".join(rest))
+            yield replace(test, operations=" ".join(rest))
     for name in VARIED:
-        if getattr(opts, name) != (default := options.parser().get_default(name)):
-            yield replace(opts, **{name: default})
+        if getattr(test, name) != (default := parser().get_default(name)):
+            yield replace(test, **{name: default})
 
 
-def faster(opts: Options, steps: Sequence[Step], start: float, factor: float) -> Options:
+def _faster(test: Options, steps: Sequence[Step], start: float, factor: float) -> Options:
     """Returns the same test from this time on, and so many times as fast."""
     sooner = [step._replace(time=max(0, step.time - start) / factor) for step in steps]
     return replace(
-        opts, operations=schedule.text(sooner),
-        time_limit=rounded(max(SHORTEST, (opts.time_limit - start) / factor)),
-        nemesis_interval=rounded(opts.nemesis_interval / factor),
+        test, operations=schedule.text(sooner),
+        time_limit=rounded(max(SHORTEST, (test.time_limit - start) / factor)),
+        nemesis_interval=rounded(test.nemesis_interval / factor),
     )  # fmt: skip
 
 

@@ -1,0 +1,132 @@
+"""One try of a small test, and what is kept of its run if it fails."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+from ..clock import SECOND, Stop
+from ..explain import contradiction
+from ..explain.failures import in_logs
+from ..explain.listing import listing
+from ..explain.listing.lines import Line
+from ..files.history import clients
+from ..files.journal import Journal, Message
+from ..run.options import Options, words
+from ..run.record import Record
+from ..run.schedule import Step
+from ..run.test import Run
+from .failure import Failure, failure_of, judge_with_rules
+from .trials import SHORTEST, rounded
+
+MOST_MESSAGES = 10_000  # of a small test; one that has more is stopped
+MISSING = {"errors", "lost", "lost-write", "unseen"}  # anomalies that later reads could undo
+REPEATS = 3  # of a small test that has failed: real nodes may do something else each time
+LATE = 0.5  # seconds that a run may wait for the cores
+
+
+class SmallRun(NamedTuple):
+    """A small run that failed. Its files are in the folder."""
+
+    options: Options
+    folder: Path
+    failure: Failure
+    lines: list[Line]  # of its listing
+    why: str
+    until_failure: Options  # the same test up to the failure
+    steps: list[Step]  # its operations, but for the last ones
+    guilty: list[Step]  # those that contradict each other
+    is_sure: bool  # whether it would fail, too, if its nodes had more time to recover
+    repeated: int | None = None  # how many of REPEATS failed in the same way; None if none ran
+
+    @property
+    def size(self) -> tuple[float, ...]:
+        """Orders runs by how much a reader has to read."""
+        length = sum(len(line.text) for line in self.lines)
+        return len(self.lines), self.options.time_limit, length, len(words(self.options))
+
+
+class TooLong(Stop):
+    """The run has more messages than are wanted."""
+
+
+class LimitedJournal(Journal):
+    """Stops a run that has more than MOST_MESSAGES."""
+
+    def log(self, event: str, message: Message, time: int) -> None:
+        if message["id"] >= MOST_MESSAGES:
+            raise TooLong
+        super().log(event, message, time)
+
+
+def attempt(options: Options, folder: Path) -> SmallRun | None:
+    """Runs a test in a folder of its own, which stays only if the test fails."""
+    (folder / "node-logs").mkdir(parents=True)
+    run, small, waited = Record(options, folder, journal=LimitedJournal()), None, _waited()
+    try:
+        with _inside(folder):
+            Run(run).run()
+        judge_with_rules(run)
+        # Where the cores are busy, a right node of real time seems to be late.
+        is_fair = options.simulate or _waited() - waited < LATE
+        if (failure := failure_of(run)) and is_fair and not run.facts.cut_short:
+            run.write()
+            small = _small_run(run, failure)
+    except TooLong:
+        pass
+    finally:
+        if not small:
+            shutil.rmtree(folder, ignore_errors=True)
+    return small
+
+
+def _small_run(run: Record, failure: Failure) -> SmallRun:
+    end = (contradiction.end(run) - run.facts.start) / SECOND
+    steps = [step for step in run.steps if step.time <= end]
+    errors = (finding.text for finding in in_logs(run.folder, run.facts.early))
+    return SmallRun(
+        run.options, run.folder, failure, listing(run),
+        why="\n".join([contradiction.sentence(run), *errors]),
+        until_failure=until_failure(run), steps=steps, guilty=_guilty(run, steps),
+        is_sure=bool(run.facts.early or {*failure.anomalies} - MISSING),
+    )  # fmt: skip
+
+
+def _waited() -> float:
+    """Returns how many seconds this process has waited for a core, as far as Linux tells it."""
+    try:
+        return int(Path("/proc/self/schedstat").read_text().split()[1]) / SECOND
+    except OSError:
+        return 0.0
+
+
+@contextmanager
+def _inside(folder: Path) -> Iterator[None]:
+    """Lets nodes work in this folder: many tests go side by side, and a node may write files."""
+    here, tempfile.tempdir = Path.cwd(), str(folder)
+    os.chdir(folder)
+    try:
+        yield
+    finally:
+        os.chdir(here)
+        tempfile.tempdir = None
+
+
+def _guilty(run: Record, steps: Sequence[Step]) -> list[Step]:
+    """Returns the operations in the first reason for the verdict, in the order of their starts."""
+    starts = {op.index for op in clients(run.history) if op.type == "invoke"}
+    pairs = [run.operations.get(index, ()) for index in contradiction.indices(run)]
+    named = {op.index for pair in pairs for op in pair}
+    return [step for step, index in zip(steps, sorted(starts), strict=False) if index in named]
+
+
+def until_failure(run: Record) -> Options:
+    """Returns the options of a run that ends when its failure has shown itself."""
+    seconds = max(SHORTEST, 1.01 * (contradiction.end(run) - run.facts.start) / SECOND)
+    return replace(run.options, time_limit=rounded(min(run.options.time_limit, seconds)))

@@ -1,0 +1,50 @@
+"""The text that shows a failure on the console: a small run, or what matters of a long one."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+from ..explain import listing, page
+from ..files import store
+from ..run import options
+from ..run.arguments import program
+from ..run.record import Record
+from .attempt import REPEATS, SmallRun
+from .failure import failure_of
+
+MOST_MESSAGES = 100_000  # of a run that is listed itself
+LONG = 1_000  # characters of a command that is not printed
+
+
+def of_given_run(run: Record) -> list[str]:
+    """Returns the lines that tell a failed test, if no search has found a smaller one.
+
+    If too few operations were ok, they are those of one operation.
+    """
+    if run.valid is not False or len(run.messages) > MOST_MESSAGES:
+        return []
+    if failure_of(run):
+        return listing.abridged(listing.listing(run))
+    lines = [] if run.facts.early else listing.abridged(listing.failed_operation(run))
+    heading = "An operation that was not ok, with all messages meanwhile:"
+    return [heading, "", *lines] if 0 < len(lines) <= listing.MOST else []
+
+
+def of_small_run(run: SmallRun, folder: Path) -> str:
+    """Returns why a small run failed, its lines, and the command that repeats it, if it does.
+
+    `folder` is that of the given test.
+    """
+    command = shlex.join([program(), "test", *options.words(run.options)])
+    if len(command) >= LONG:
+        command = f"The command is in {folder.relative_to(Path.cwd()) / store.SMALL / page.NAME}."
+    if run.repeated is None:
+        advice = f"To try it again:\n{command}"
+    elif run.repeated == REPEATS:
+        advice = f"This repeats it:\n{command}"
+    elif run.repeated:
+        advice = f"This repeated it in {run.repeated} of {REPEATS} runs:\n{command}"
+    else:
+        advice = f"This is rare: the same test then passed {REPEATS} times."
+    return "\n".join(["", run.why, "", *listing.abridged(run.lines), "", advice, ""])
