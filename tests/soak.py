@@ -27,7 +27,7 @@ from typing import NamedTuple
 
 from workbench.clock import Interrupted, dice, interruptible
 from workbench.explain.contradiction import sentence
-from workbench.explain.failures import in_logs
+from workbench.explain.failures import failures_in_logs
 from workbench.files.history import clients
 from workbench.run import command_line
 from workbench.run.arguments import CRASHED, Parser, count, number
@@ -113,7 +113,7 @@ def simulate(options: Options) -> Outcome:
         (folder / "node-logs").mkdir()
         run = Record(options, folder)
         Run(run).run()
-        complaints = [*in_logs(folder)]
+        complaints = [*failures_in_logs(folder)]
     verdict = judge_with_rules(run)
     types = [op.type for op in clients(run.history)]
     kind = why = ""

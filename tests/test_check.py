@@ -24,7 +24,7 @@ def vector(rows: Rows) -> str:
     return f"[{' '.join(map(to_edn, events(*rows)))}]"
 
 
-def asked(path: Path, capsys: pytest.CaptureFixture[str], *options: str) -> tuple[int, list[str]]:
+def checked(path: Path, capsys: pytest.CaptureFixture[str], *options: str) -> tuple[int, list[str]]:
     """Runs the command. Returns its status and its lines, without the path."""
     status = check.main([*options, str(path)])
     return status, [line.removeprefix(str(path)) for line in capsys.readouterr().out.splitlines()]
@@ -32,12 +32,12 @@ def asked(path: Path, capsys: pytest.CaptureFixture[str], *options: str) -> tupl
 
 def test_each_history_has_a_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = written(tmp_path, f"{vector(WROTE_1)}\n{vector([*WROTE_1, *READ_2])}\n[7]\n")
-    status, lines = asked(path, capsys)
+    status, lines = checked(path, capsys)
     assert status == 1
     assert lines[0] == ":1\tvalid\t1 operation"
     assert lines[1].startswith(":2\tinvalid\tprocess 1's read found 2, but the register held 1: ")
     assert lines[2].startswith(":3\tunknown\t") and "entry 1 is not an event" in lines[2]
-    assert asked(tmp_path / "none", capsys)[0] == 2
+    assert checked(tmp_path / "none", capsys)[0] == 2
 
 
 def test_json_has_an_object_for_each_history(
@@ -71,10 +71,10 @@ def test_a_register_may_start_with_a_value(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = written(tmp_path, vector([READ_2[0], (1, "ok", "read", "a b")]))
-    status, (line,) = asked(path, capsys)
+    status, (line,) = checked(path, capsys)
     assert status == 1
     assert line.endswith("""; valid if the register starts with "a b": --initial '"a b"'""")
-    assert asked(path, capsys, "--initial", '"a b"') == (0, ["\tvalid\t1 operation"])
+    assert checked(path, capsys, "--initial", '"a b"') == (0, ["\tvalid\t1 operation"])
     with pytest.raises(SystemExit):
         check.main(["--initial", "[1", "path"])
     assert "argument --initial: must be EDN, like 0 or nil: " in capsys.readouterr().err
@@ -91,18 +91,18 @@ def test_a_failed_cas_means_a_mismatch_only_in_undated_logs(
     lines = ("0 :invoke :write 1", "0 :ok :write 1", "1 :invoke :cas [1 2]", "1 :fail :cas [1 2]",
              "2 :invoke :read nil")  # fmt: skip
     path = written(tmp_path, "".join(f"{prefix}{line}\n" for line in lines))
-    status, (line,) = asked(path, capsys)
+    status, (line,) = checked(path, capsys)
     assert status == mismatch
     assert ("; valid if a cas" if mismatch else "; invalid if a cas") in line
     assert line.endswith(f": --failed-cas {'nothing' if mismatch else 'mismatch'}")
-    assert asked(path, capsys, "--failed-cas", "nothing")[0] == 0
-    assert asked(path, capsys, "--failed-cas", "mismatch")[0] == 1
+    assert checked(path, capsys, "--failed-cas", "nothing")[0] == 0
+    assert checked(path, capsys, "--failed-cas", "mismatch")[0] == 1
 
 
 def test_a_failed_cas_in_edn_says_only_that_it_had_no_effect(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert asked(written(tmp_path, vector(FAILED_CAS)), capsys)[0] == 0
+    assert checked(written(tmp_path, vector(FAILED_CAS)), capsys)[0] == 0
 
 
 def test_transactions_are_judged_against_the_given_models(
@@ -111,17 +111,17 @@ def test_transactions_are_judged_against_the_given_models(
     txns = [[[Keyword("r"), 1, None], [Keyword("w"), 1, value]] for value in (1, 2)]
     rows: Rows = [(n, type, "txn", txns[n]) for type in ("invoke", "ok") for n in (0, 1)]
     given = written(tmp_path, vector(rows)), capsys, "-w", "txn-rw-register"
-    assert asked(*given)[0] == 1
-    assert asked(*given, "--consistency-models", "read-uncommitted,read-committed")[0] == 0
+    assert checked(*given)[0] == 1
+    assert checked(*given, "--consistency-models", "read-uncommitted,read-committed")[0] == 0
     with pytest.raises(SystemExit):
-        asked(*given, "--consistency-models", "acid")
+        checked(*given, "--consistency-models", "acid")
 
 
 def test_warnings_follow_on_lines_of_their_own(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     rows = [*FAILED_CAS[:3], (*FAILED_CAS[3], MISMATCH)]
-    status, (first, second) = asked(written(tmp_path, vector(rows)), capsys)
+    status, (first, second) = checked(written(tmp_path, vector(rows)), capsys)
     assert (status, first) == (0, "\tvalid\t2 operations")
     assert second.startswith("    Warning: process 1's cas 1 to 2 failed, but the register held 1")
 
@@ -132,10 +132,10 @@ def test_the_other_results_of_a_run_count_too(
     folder = tmp_path / "lin-kv" / "20261130T203342"
     folder.mkdir(parents=True)
     (folder / "history.edn").write_text(vector(WROTE_1))
-    status, (line,) = asked(folder, capsys)
+    status, (line,) = checked(folder, capsys)
     assert (status, "results.edn cannot be read" in line) == (0, True)
     (folder / "results.edn").write_text("{:stats {:valid? false, :count 1} :net {:valid? true}}")
-    status, (line,) = asked(folder, capsys)
+    status, (line,) = checked(folder, capsys)
     assert status == 1
     assert "results.edn says what is not valid: stats: :count 1" in line
 
@@ -149,7 +149,7 @@ def test_nothing_is_lost_before_the_final_reads_of_a_run(
     (tmp_path / "history.edn").write_text(vector(rows))
     (tmp_path / "results.edn").write_text(f"{{:cut-short {{:valid? :unknown {complete}}}}}")
     for path in (tmp_path, tmp_path / "history.edn"):
-        assert asked(path, capsys, "-w", "g-set")[0] == status
+        assert checked(path, capsys, "-w", "g-set")[0] == status
 
 
 KEYED = """\
@@ -166,7 +166,7 @@ KEYED = """\
 def test_a_field_with_the_key_separates_registers(
     value: int, status: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    exit_status, (line,) = asked(written(tmp_path, KEYED % value), capsys)
+    exit_status, (line,) = checked(written(tmp_path, KEYED % value), capsys)
     assert exit_status == status and ("key" in line) == bool(status)
 
 
@@ -174,7 +174,7 @@ def test_a_key_without_an_answer_does_not_hide_the_verdict(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     begun = '{:process 2, :type :invoke, :f :write, :key "z", :value 1}'
-    assert asked(written(tmp_path, KEYED % 3 + begun), capsys) == (0, ["\tvalid\t4 operations"])
+    assert checked(written(tmp_path, KEYED % 3 + begun), capsys) == (0, ["\tvalid\t4 operations"])
 
 
 @pytest.mark.parametrize(
@@ -188,7 +188,7 @@ def test_times_that_go_back_are_told_only_if_they_matter(
     times = (4, 6, read_at, read_at + 2)
     ops = [replace(op, time=time)
            for op, time in zip(events(*WROTE_1, *READ_1), times, strict=True)]  # fmt: skip
-    _, (line,) = asked(written(tmp_path, "\n".join(map(to_edn, ops))), capsys)
+    _, (line,) = checked(written(tmp_path, "\n".join(map(to_edn, ops))), capsys)
     assert line.endswith(end)
 
 
@@ -202,7 +202,7 @@ def test_the_polls_of_subscribers_may_go_back(
         "0 :invoke :poll [[:poll]]", "0 :ok :poll [[:poll {5 [[1 2]]}]]",
         "0 :invoke :poll [[:poll]]", "0 :ok :poll [[:poll {5 [[0 1]]}]]",
     )  # fmt: skip
-    exit_status, (line, *_) = asked(written(tmp_path, "\n".join(lines)), capsys)
+    exit_status, (line, *_) = checked(written(tmp_path, "\n".join(lines)), capsys)
     assert exit_status == status and ("nonmonotonic-poll" in line) == bool(status)
 
 
@@ -210,8 +210,8 @@ def test_a_text_that_quotes_a_log_is_no_history(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     log = "INFO jepsen.util: 0\t:invoke\t:write\t1\nINFO jepsen.util: 0\t:ok\t:write\t1\n"
-    assert asked(written(tmp_path, log), capsys) == (0, ["\tvalid\t1 operation"])
-    status, (line,) = asked(written(tmp_path, "A letter.\n" * 100 + log), capsys)
+    assert checked(written(tmp_path, log), capsys) == (0, ["\tvalid\t1 operation"])
+    status, (line,) = checked(written(tmp_path, "A letter.\n" * 100 + log), capsys)
     assert status == 2 and "holds no operation that `maelstrom check` can read" in line
 
 
@@ -221,8 +221,8 @@ def test_an_operation_that_a_workload_does_not_know_is_named(
     rows: Rows = [(0, "invoke", "increment", 1), (0, "ok", "increment", 1)]
     path = written(tmp_path, vector(rows))
     line = "\tunknown\tthe workload pn-counter has no operation increment"
-    assert asked(path, capsys, "-w", "pn-counter") == (2, [line])
-    assert asked(path, capsys) == (2, ["\tunknown\tno workload has the operation increment"])
+    assert checked(path, capsys, "-w", "pn-counter") == (2, [line])
+    assert checked(path, capsys) == (2, ["\tunknown\tno workload has the operation increment"])
 
 
 def test_the_example_of_the_help_is_invalid(
@@ -230,7 +230,7 @@ def test_the_example_of_the_help_is_invalid(
 ) -> None:
     path = tmp_path / "my.edn"
     path.write_text("\n".join(re.findall(r"^    (\{.*\})$", check.__doc__ or "", re.MULTILINE)))
-    status, lines = asked(path, capsys)
+    status, lines = checked(path, capsys)
     assert status == 1 and "read found 2, but the register held 1" in lines[0]
 
 

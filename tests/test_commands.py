@@ -22,7 +22,7 @@ from workbench import __main__ as bench
 from workbench import check, explain
 from workbench.clock import MILLISECOND, SECOND
 from workbench.explain import page
-from workbench.explain.failures import in_logs
+from workbench.explain.failures import failures_in_logs
 from workbench.explain.summary import summary
 from workbench.files import edn, store
 from workbench.files.edn import Keyword
@@ -157,9 +157,9 @@ def test_a_run_without_operations_says_so(capsys: pytest.CaptureFixture[str]) ->
 def test_an_explanation_costs_neither_the_verdict_nor_the_history(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The first look has a mistake, and the user presses Ctrl-C during the second one."""
-    looks = lambda _: [1 // 0], lambda _: signal.raise_signal(signal.SIGINT)
-    monkeypatch.setattr(explain, "LOOKS", looks)
+    """The first explainer has a mistake, and the user presses Ctrl-C during the second one."""
+    explainers = lambda _: [1 // 0], lambda _: signal.raise_signal(signal.SIGINT)
+    monkeypatch.setattr(explain, "EXPLAINERS", explainers)
     assert bench.main(SHORT) == 0
     out, stderr = capsys.readouterr()
     assert out.endswith(GOOD) and len(read(Path("store/latest"))) > 100
@@ -333,10 +333,10 @@ def test_failures_in_the_logs_are_pointed_out_once() -> None:
     for name in ("n1", "n2"):
         text = f"0.1  Traceback (most recent call last):\n0.1    x\n0.1  KeyError: {name[1]}\n"
         (logs / f"{name}.log").write_bytes(b"0.1  \xff\n" + text.encode())
-    assert [*map(str, in_logs(logs.parent))] == [
+    assert [*map(str, failures_in_logs(logs.parent))] == [
         "n1, n2 reported 2 errors: KeyError: 1\n    see node-logs/n1.log, node-logs/n2.log"
     ]
-    assert not [*in_logs(logs.parent, "n1 ended by itself: KeyError: 1")]
+    assert not [*failures_in_logs(logs.parent, "n1 ended by itself: KeyError: 1")]
 
 
 # The terminal

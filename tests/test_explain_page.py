@@ -248,9 +248,9 @@ def test_a_stretch_of_time_is_drawn_alone(
 
 
 def test_the_page_of_a_long_run_stays_small_and_shows_the_slow_operation(tmp_path: Path) -> None:
-    events = operations(50_000, took=MILLISECOND, step=2 * MILLISECOND)
-    slow = Op(7, "invoke", "broadcast", 77_777, 0, 100_000)
-    events += [slow, Op(7, "ok", "broadcast", 77_777, 90 * SECOND, 100_001)]
+    events = operations(15_000, took=MILLISECOND, step=2 * MILLISECOND)
+    slow = Op(7, "invoke", "broadcast", 77_777, 0, 30_000)
+    events += [slow, Op(7, "ok", "broadcast", 77_777, 90 * SECOND, 30_001)]
     page.write(run(tmp_path, events))
     assert (tmp_path / page.NAME).stat().st_size < 1_000_000
     assert "broadcast 77777\nok after 90,000 ms" in Page(tmp_path).text

@@ -16,23 +16,23 @@ from workbench.files.journal import Journal, Sent
 from workbench.run import command_line
 from workbench.run.record import Record
 
-Said = tuple[str, str, dict[str, Any]]  # source, destination and body
+Message = tuple[str, str, dict[str, Any]]  # source, destination and body
 
 
-def ask(src: str, term: int, last: tuple[int, int] = (0, 0), dest: str = "n2") -> Said:
+def ask(src: str, term: int, last: tuple[int, int] = (0, 0), dest: str = "n2") -> Message:
     """A candidate asks for a vote. `last` are the term and the index of its last entry."""
     log = {"last_log_term": last[0], "last_log_index": last[1]}
     return src, dest, {"type": "request_vote", "term": term, "candidate_id": src, **log}
 
 
-def vote(src: str, dest: str, term: int, **more: Any) -> Said:
+def vote(src: str, dest: str, term: int, **more: Any) -> Message:
     return src, dest, {"type": "request_vote_res", "term": term, "vote_granted": True} | more
 
 
 def append(
     src: str, term: int, prev: tuple[int, int] = (0, 0), entries: tuple[int, ...] = (),
     dest: str = "n2",
-) -> Said:  # fmt: skip
+) -> Message:  # fmt: skip
     """A leader sends entries of these terms, after the previous one. The last one is a client's."""
     new: list[dict[str, Any]] = [{"term": entry_term, "op": None} for entry_term in entries]
     if new:
@@ -43,30 +43,30 @@ def append(
     }  # fmt: skip
 
 
-def ack(src: str, dest: str, term: int, success: bool = True, **more: Any) -> Said:
+def ack(src: str, dest: str, term: int, success: bool = True, **more: Any) -> Message:
     """Answers the last append."""
     return src, dest, {"type": "append_entries_res", "term": term, "success": success} | more
 
 
-def answer(src: str, type: str, **more: Any) -> Said:
+def answer(src: str, type: str, **more: Any) -> Message:
     return src, "c9", {"type": type, "in_reply_to": 5, **more}
 
 
 WRITE = {"type": "write", "key": 1, "value": 2, "msg_id": 5}
-KILL: Said = "", "n2", {}  # in a list of messages: n2 is killed, and starts again
+KILL: Message = "", "n2", {}  # in a list of messages: n2 is killed, and starts again
 
 
 # Harmless messages, so that each run has all that a Raft sends
 ALL = [vote("n9", "n8", 0), append("n8", 0), ack("n9", "n8", 0)]
 
 
-def accusation(*exchange: Said) -> str:
+def accusation(*exchange: Message) -> str:
     """The sentence on these messages; "" if they break no rule."""
     rules = broken_rules(recorded(*exchange))
     return "\n".join(str(rule) for rule in rules if rule.severity != "note")
 
 
-def recorded(*exchange: Said) -> Record:
+def recorded(*exchange: Message) -> Record:
     """A run with these messages, which arrive at once."""
     messages, history, ids = list[Sent](), list[Op](), dict[tuple[str, str], int]()
     for time, (src, dest, body) in enumerate([*exchange, *ALL]):
@@ -90,9 +90,9 @@ def recorded(*exchange: Said) -> Record:
 # n1 leads term 1, and n2 has its entries 1 and 2. Then n0 leads term 2.
 BEGIN = [ask("n1", 1), vote("n2", "n1", 1), append("n1", 1, entries=(1, 1)), ack("n2", "n1", 1)]
 NEXT = [ask("n0", 2, (1, 2)), vote("n2", "n0", 2), append("n0", 2, (1, 2), (2,))]
-CLIENT: Said = "c9", "n1", WRITE
-READING: Said = "c8", "n1", {"type": "read", "key": 1, "msg_id": 6}
-READ_OK: Said = "n1", "c8", {"type": "read_ok", "value": 2, "in_reply_to": 6}
+CLIENT: Message = "c9", "n1", WRITE
+READING: Message = "c8", "n1", {"type": "read", "key": 1, "msg_id": 6}
+READ_OK: Message = "n1", "c8", {"type": "read_ok", "value": 2, "in_reply_to": 6}
 REFUSED = [append("n1", 1, (1, 2), (1,)), ack("n2", "n1", 1, success=False)]
 TO_OTHERS = [append("n1", 1, entries=(1, 1), dest="n0")] * 12
 

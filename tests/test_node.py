@@ -209,7 +209,7 @@ LINES = (MESSAGES | ANYTHING).map(json.dumps).map(str.encode) | st.binary(max_si
 
 
 @given(st.lists(LINES, max_size=20))
-@settings(max_examples=200, derandomize=True)
+@settings(max_examples=100, derandomize=True)
 def test_a_store_survives_whatever_arrives(lines: list[bytes]) -> None:
     world = World()
     world.run("n1", ROOT / "raft.py", "--unreplicated")

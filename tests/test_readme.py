@@ -28,7 +28,7 @@ def run(folder: Path, command: str) -> tuple[int, str]:
     words, dashes, more = command.partition(" -- ")
     if words.startswith("test") and "--help" not in words and "no-retry" not in more:
         words += " --time-limit 2"  # of two equal options the last counts
-    if "no-retry" in more:
+    if "no-retry" in more or "--node-count 25" in words:  # so many starts would delay the others
         words += " --simulate --seed 1"
     if "lin-kv" in words and words.startswith("test"):
         words += " --rate 100"  # else perhaps no cas is ok in this time

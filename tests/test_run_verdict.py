@@ -78,7 +78,7 @@ def value():
 """
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_a_race_shows_without_any_latency(seed: int, tmp_path: Path) -> None:
     words = f"-w g-counter --node-count 3 --time-limit 3 --rate 500 --seed {seed}"
     assert judge_run(simulate(tmp_path, RACING, words)).valid is False

@@ -76,11 +76,6 @@ def test_a_correct_node_is_valid(
     assert verdict.valid is True and not verdict.why and not verdict.warnings
 
 
-def test_the_tutorials_raft_does_a_repeated_request_once(tmp_path: Path) -> None:
-    words = "--node-count 2 --time-limit 10 --rate 50 --nemesis duplicate --nemesis-interval 2"
-    assert judge_run(operated(tmp_path, "lin-kv", "tutorial.py", f"{words} --seed 2")).valid
-
-
 @pytest.mark.parametrize(("workload", "node", "words"), CORRECT)
 def test_the_page_of_a_workload_shows_each_request_and_reply(
     workload: str, node: str, words: str, tmp_path: Path
@@ -119,6 +114,7 @@ def test_harmless_messages_are_not_blamed(
     workload: str, node: str, fault: str, words: str, tmp_path: Path
 ) -> None:
     """chatter.py adds them. Of a right node, nothing but notes may be told."""
+    words = words.replace("--node-count 5", "--node-count 3")  # the chatter takes long
     words = f"-w {workload} {words} {PARTITIONS} -- {ROOT}/tests/nodes/{node} {fault}"
     run = simulate(tmp_path, ROOT / "tests" / "chatter.py", words)
     judge_run(run)

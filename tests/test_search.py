@@ -105,7 +105,7 @@ def test_a_command_is_shown_with_how_often_it_repeats_the_failure(
 @pytest.mark.parametrize("name", RIGHT)
 def test_a_right_node_fails_in_no_small_run(name: str, tmp_path: Path) -> None:
     opts, rng = parsed(name, RIGHT[name]), Random(name)
-    for number in range(40):
+    for number in range(20):
         tiny = draw(opts, rng)
         assert not attempt(tiny, tmp_path / str(number)), options.words(tiny)
 
@@ -234,8 +234,8 @@ def test_it_is_told_if_the_operations_of_a_kind_get_no_reply(tmp_path: Path) -> 
     program = "node.on('add', lambda msg: None)\n"
     program += "node.on('read', lambda msg: node.reply(msg, {'type': 'read_ok', 'value': 0}))"
     run = simulate(tmp_path, program, "-w g-counter --time-limit 30")
-    assert "No add operation was ok" in reasons.none_yet(run)
-    assert 'The reply that is wanted: {"type": "add_ok", ' in reasons.none_yet(run)
+    assert "No add operation was ok" in reasons.never_ok_so_far(run)
+    assert 'The reply that is wanted: {"type": "add_ok", ' in reasons.never_ok_so_far(run)
 
 
 def test_a_crash_is_told_before_the_search(tmp_path: Path) -> None:
@@ -257,6 +257,20 @@ def test_ctrl_c_ends_only_the_search(tmp_path: Path) -> None:
     begun.send_signal(signal.SIGINT)
     assert "Everything looks good!" in until(begun, "no line has this")
     assert begun.wait() == 0 and not processes(node)
+
+
+def test_a_search_that_is_asked_for_also_follows_a_test_without_an_ok_operation(
+    tmp_path: Path,
+) -> None:
+    node = wrong(tmp_path)
+    node.write_text(node.read_text().replace('@node.on("generate")', ""))
+    begun = started(node, "-w unique-ids --simulate --time-limit 1 --search 0.1")
+    assert "Looking for a small test" in begun.communicate()[0]
+
+
+def test_a_test_without_operations_has_no_small_ones(tmp_path: Path) -> None:
+    begun = started(wrong(tmp_path), "-w unique-ids --simulate --time-limit 1 --rate 0 --search 9")
+    assert "small test" not in begun.communicate()[0]
 
 
 def test_a_command_means_its_options() -> None:

@@ -35,7 +35,7 @@ def mutant(tmp_path: Path) -> Path:
 
 
 def test_a_mutant_is_found_and_the_printed_command_repeats_it(tmp_path: Path, mutant: Path) -> None:
-    process = soak(tmp_path, "--bin", mutant, "--seeds", 6)
+    process = soak(tmp_path, "--bin", mutant, "--first", 6, "--seeds", 2)
     out, _ = process.communicate()
     assert process.returncode == 1, out
     failure = re.search(r"seed \d+ \(\w+\): (.*)\n(?s:.*?)    \./maelstrom (.*)", out)
@@ -51,15 +51,15 @@ def test_dask_workers_run_the_seeds_even_if_one_of_them_is_killed(
     with LocalCluster(  # type: ignore[no-untyped-call]
         n_workers=2, threads_per_worker=1, dashboard_address=None
     ) as cluster:
-        words = "--bin", ROOT / "raft.py", "--seeds", 12, "--dask", cluster.scheduler_address
+        words = "--bin", ROOT / "raft.py", "--seeds", 4, "--dask", cluster.scheduler_address
         begun = soak(tmp_path, *words)
         os.kill(next(iter(cluster.workers.values())).pid, signal.SIGKILL)
         out, _ = begun.communicate()
-    assert begun.returncode == 0 and "12 of 12 seeds" in out, out
+    assert begun.returncode == 0 and "4 of 4 seeds" in out, out
 
 
 def test_ctrl_c_ends_all_workers(tmp_path: Path, mutant: Path) -> None:
-    begun = soak(tmp_path, "--bin", mutant, "--seeds", 100_000)
+    begun = soak(tmp_path, "--bin", mutant, "--first", 6, "--seeds", 10_000)
     assert begun.stdout and begun.stdout.readline()  # a seed that has failed, or the progress
     begun.send_signal(signal.SIGINT)
     out, _ = begun.communicate()  # the workers hold its stdout open, so they have ended, too

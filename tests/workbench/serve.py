@@ -49,7 +49,7 @@ def listing(folder: Path) -> str:
     rows = []
     for run in runs(folder)[:MOST]:
         word, url = verdict(run), quote(f"/{run.relative_to(folder)}/", errors="surrogatepass")
-        name = escape(f"{run.parent.name} {store.began(run.name)}")
+        name = escape(f"{run.parent.name} {store.start_time(run.name)}")
         rows.append(
             f'<tr class="{word}"><td><b>{word}</b><td><a href="{url}{page.NAME}">{name}</a>'
             f'<td><a href="{url}">files</a><td><code>{escape(store.command(run))}</code>'

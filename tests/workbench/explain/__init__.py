@@ -19,9 +19,9 @@ from ..run.record import Record
 from . import failures, notes, raft, reasons, requests
 from .summary import summary
 
-Look = Callable[[Record], Iterator[Finding]]
+Explainer = Callable[[Record], Iterator[Finding]]
 
-LOOKS: tuple[Look, ...] = (  # findings of one severity are told in this order
+EXPLAINERS: tuple[Explainer, ...] = (  # findings of one severity are told in this order
     raft.broken_rules,
     failures.live,
     notes.storm,
@@ -41,10 +41,10 @@ LOOKS: tuple[Look, ...] = (  # findings of one severity are told in this order
 )
 
 
-def guarded(look: Look, record: Record) -> Iterator[Finding]:
-    """Yields the findings of a look. If the look has a bug, says so on stderr and goes on."""
+def findings_of(explainer: Explainer, record: Record) -> Iterator[Finding]:
+    """Yields the findings of an explainer. If it has a bug, says so on stderr and goes on."""
     try:
-        yield from look(record)
+        yield from explainer(record)
     except Exception as error:
         place = traceback.extract_tb(error.__traceback__)[-1]
         where = f"{place.filename}:{place.lineno}"
@@ -63,9 +63,9 @@ def explain(record: Record) -> list[Finding]:
         return reasons.from_results(record.results)
     findings = list[Finding]()
     try:
-        for look in LOOKS:
+        for explainer in EXPLAINERS:
             by_topic = defaultdict[str, list[Finding]](list)
-            for finding in guarded(look, record):
+            for finding in findings_of(explainer, record):
                 by_topic[finding.topic or finding.text].append(finding)
             for group in by_topic.values():
                 findings.append(replace(group[0], count=sum(finding.count for finding in group)))

@@ -26,11 +26,11 @@ def live(record: Record) -> Iterator[Finding]:
 
 def failures(record: Record) -> Iterator[Finding]:
     """Nodes reported errors, and went on. In an invalid run this finding comes first."""
-    for finding in in_logs(record.folder, record.facts.early):
+    for finding in failures_in_logs(record.folder, record.facts.early):
         yield replace(finding, severity=record.cause_or("note"))
 
 
-def in_logs(folder: Path, known_text: str = "") -> Iterator[Finding]:
+def failures_in_logs(folder: Path, known_text: str = "") -> Iterator[Finding]:
     """Yields the failures in the nodes' logs, unless `known_text` has their error and place.
 
     Failures at one place, with errors that differ only in numbers, count as one.

@@ -89,7 +89,7 @@ def never_ok(record: Record) -> Iterator[Finding]:
         )  # fmt: skip
 
 
-def none_yet(record: Record) -> str:
+def never_ok_so_far(record: Record) -> str:
     """Says how the operations of a kind have ended in a test that still runs, if none was ok.
 
     Returns "" if it is too early to tell: a right node may refuse the first ones.

@@ -127,7 +127,7 @@ def _mismatched(record: Record, timeout: Unanswered, call: Call) -> Finding | No
             mistake += f"{request.msg_id} (an integer), the msg_id"
             advice = renamed(["in_reply_to"], message.content)
         elif is_addressed_to_itself and message.type == f"{request.type}_ok" and (
-            message.id not in record.asked  # else the node has sent itself a request, too
+            message.id not in record.request_by_reply  # else the node has asked itself, too
         ):
             mistake, advice = f'itself a reply; its dest must be "{request.src}", the src', ""
         else:

@@ -52,7 +52,7 @@ def table(all_ops: Iterable[Operation]) -> list[list[str]]:
     cells = [[*HEADS]]
     for name, ops in rows:
         count = Counter(op.type for op in ops)
-        latencies = sorted(op.took for op in ops if op.type == "ok")
+        latencies = sorted(op.latency for op in ops if op.type == "ok")
         numbers = [len(ops), *(count[type] for type in OUTCOMES)]
         times = [milliseconds(quantile(latencies, part)) if latencies else "-" for part in PARTS]
         cells.append([name, *(f"{number:,}" for number in numbers), *times])

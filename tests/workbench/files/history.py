@@ -73,7 +73,7 @@ class Operation:
     error: Any = None
 
     @property
-    def took(self) -> int:
+    def latency(self) -> int:
         return self.end - self.start
 
     def __str__(self) -> str:

@@ -50,7 +50,7 @@ def leader(states: Mapping[str, State]) -> tuple[str, int] | None:
     return max(terms.items(), key=lambda item: item[1], default=None)
 
 
-def told(node: str, text: str) -> State | None:
+def parse_state(node: str, text: str) -> State | None:
     """Parses a line; None if it does not have a regular form, or names another node."""
     if match := TUTORIAL.search(text):
         return State(match[1], int(match[2]), match[0])
@@ -82,7 +82,7 @@ def spans(log: Path, until: int) -> Iterator[Span]:
             state = role
         elif mark == "killed" or mark.startswith("start "):
             state = role = State(DOWN if mark == "killed" else SILENT)
-        elif new_role := told(log.stem, text):
+        elif new_role := parse_state(log.stem, text):
             role = new_role
             state = state if state.name == PAUSED else role
         time = min(int(seconds * SECOND), until)

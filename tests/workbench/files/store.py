@@ -82,7 +82,7 @@ def option(folder: Path, *names: str) -> str:
     return parser.parse_known_args(words)[0].value or ""
 
 
-def began(name: str) -> str:
+def start_time(name: str) -> str:
     """Turns a run's name into its time for people. Returns any other name unchanged."""
     return re.sub(r"^(....)(..)(..)T(..)(..)(..)[.]\d+Z$", r"\1-\2-\3 \4:\5:\6 UTC", name)
 

@@ -248,7 +248,7 @@ class Record:
         return calls
 
     @Index
-    def asked(self) -> dict[int, Sent]:
+    def request_by_reply(self) -> dict[int, Sent]:
         """The request that each reply answers, by the id of the reply."""
         return {call.reply.id: call.request for call in self.calls.values() if call.reply}
 

@@ -102,7 +102,7 @@ class Search:
         while True:
             await asyncio.sleep(max(LOOK, now() / 20))  # to look at a long history takes longer
             faults = (fault for fault in test.facts.live.values() if fault.severity == "warning")
-            for topic, text in ("fault", next(map(str, faults), "")), ("kind", self._none_yet()):
+            for topic, text in ("fault", next(map(str, faults), "")), ("kind", self._never_ok()):
                 if text and topic not in topics:
                     self._tell(text)
                     topics.add(topic)
@@ -111,9 +111,9 @@ class Search:
             if self._aside and self._aside.pipe.poll():
                 self._receive()
 
-    def _none_yet(self) -> str:
+    def _never_ok(self) -> str:
         is_begun = 0 < len(self._test.history) <= MANY  # to look at more would disturb the test
-        return reasons.none_yet(self._test) if is_begun else ""
+        return reasons.never_ok_so_far(self._test) if is_begun else ""
 
     def _tell(self, text: str) -> None:
         self._console.print(f"\n{text}\nThe test goes on. Ctrl-C ends it.\n")

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from ..clock import SECOND, Stop
 from ..explain import contradiction
-from ..explain.failures import in_logs
+from ..explain.failures import failures_in_logs
 from ..explain.listing import listing
 from ..explain.listing.lines import Line
 from ..files.history import clients
@@ -89,7 +89,7 @@ def attempt(options: Options, folder: Path) -> SmallRun | None:
 def _small_run(run: Record, failure: Failure) -> SmallRun:
     end = (contradiction.end(run) - run.facts.start) / SECOND
     steps = [step for step in run.steps if step.time <= end]
-    errors = (finding.text for finding in in_logs(run.folder, run.facts.early))
+    errors = (finding.text for finding in failures_in_logs(run.folder, run.facts.early))
     return SmallRun(
         run.options, run.folder, failure, listing(run),
         why="\n".join([contradiction.sentence(run), *errors]),

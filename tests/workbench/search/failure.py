@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import NamedTuple
 
-from ..explain import guarded, raft
+from ..explain import findings_of, raft
 from ..judge.verdict import Verdict, get
 from ..run.nodes.advice import ABSENT
 from ..run.record import Record
@@ -55,7 +55,7 @@ def failure_of(run: Record) -> Failure | None:
 def judge_with_rules(run: Record) -> Verdict:
     """Judges a test. With --strict, a broken rule of Raft fails it, too."""
     is_open = run.options.strict and not run.facts.broken
-    findings = guarded(raft.broken_rules, run) if is_open else ()
+    findings = findings_of(raft.broken_rules, run) if is_open else ()
     rule = next((finding for finding in findings if finding.severity != "note"), None)
     run.facts.broken = rule.text if rule else run.facts.broken
     verdict = judge_run(run)

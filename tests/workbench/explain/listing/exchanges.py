@@ -117,7 +117,7 @@ def old_values(record: Record) -> Iterator[int]:
         if message.dest == "seq-kv" and message.msg_id is None:  # its reply names no request
             body = message.content
             versions[json.dumps(body.get("key"))] += [body.get("value", body.get("to")), UNKNOWN]
-        request = record.asked.get(message.id)
+        request = record.request_by_reply.get(message.id)
         if message.src != "seq-kv" or not request:
             continue
         body = request.content

@@ -77,7 +77,7 @@ def draw(
 
 def html(window: Window) -> str:
     record, folder = window.record, window.record.folder.resolve()
-    title = f"{folder.parent.name} {store.began(folder.name)}"
+    title = f"{folder.parent.name} {store.start_time(folder.name)}"
     small_run, why = "\n".join(_small_run(record)), "\n".join(_reasons(window))
     if small_run and why:
         reasons = (finding.text for finding in window.findings

@@ -138,13 +138,13 @@ def _operations_to_draw(window: Window) -> Iterator[Operation]:
         ops = [op for op in window.operations if op.type == type]
         if len(ops) > 2 * MOST:
             yield from ops[:: len(ops) // MOST]
-            ops = nlargest(MOST, ops, key=lambda op: op.took)
+            ops = nlargest(MOST, ops, key=lambda op: op.latency)
         yield from ops
 
 
 def _latencies(chart: Chart, window: Window) -> None:
     """Draws a dot for an operation."""
-    max_latency = max(op.took for op in window.operations) / MILLISECOND
+    max_latency = max(op.latency for op in window.operations) / MILLISECOND
     decades = max(2, math.ceil(math.log10(max(max_latency, FLOOR) / FLOOR)))
     chart.row("latency", 20)
     top = chart.row("", 140)
@@ -156,7 +156,7 @@ def _latencies(chart: Chart, window: Window) -> None:
     for decade in range(decades + 1):
         chart.line(y(FLOOR * 10**decade * MILLISECOND), f"{FLOOR * 10**decade:g} ms")
     for op in _operations_to_draw(window):
-        place = {"cx": f"{chart.x(op.start)}%", "cy": y(op.took), "r": 2.2}
+        place = {"cx": f"{chart.x(op.start)}%", "cy": y(op.latency), "r": 2.2}
         chart.kinds.setdefault(op.type)
         chart.parts.append(tag("circle", hint(_tooltip(op)), **place, class_=op.type))
 
@@ -225,5 +225,5 @@ def _tooltip(op: Operation) -> str:
     error = "" if op.error is None else f", {shorten(edn.dumps(op.error), TEXT)}"
     return (
         f"process {op.process}: {shorten(str(op), TEXT)}\n{OUTCOMES[op.type]} after "
-        f"{milliseconds(op.took)} ms{error}\nat {seconds(op.start)}, event {op.start_index}"
+        f"{milliseconds(op.latency)} ms{error}\nat {seconds(op.start)}, event {op.start_index}"
     )

@@ -144,7 +144,7 @@ class Cluster:
             self.network.send(message)
 
     def _on_stderr(self, node_id: str, text: str) -> None:
-        if state := life.told(node_id, text):
+        if state := life.parse_state(node_id, text):
             self._states[node_id] = state
         if self._options.log_stderr:
             self._console.info(f"{node_id} stderr", text)

@@ -112,14 +112,14 @@ class SimulatedNode:
         machine, rng = self, Random(self._random.getrandbits(64))
         random.seed(rng.getrandbits(64))  # for a program that does not draw from node.random
 
-        class Made(VirtualNode):
+        class MachineNode(VirtualNode):
             def __init__(self) -> None:
                 super().__init__(machine._clock, rng, machine._outbox.append, machine._log_stderr)
                 machine.node = self
 
         self._stand_ins = StandIns(
             [*self._argv],  # a program may change its own
-            (node_module, "Node", Made),
+            (node_module, "Node", MachineNode),
             (sys, "stdout", LineWriter(self._print)),
             (sys, "stderr", LineWriter(self._log_stderr)),
             (sqlite3, "connect", self._connect),
