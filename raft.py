@@ -9,7 +9,7 @@ the rules by which they agree, `Raft`. Sections are those of the Raft paper (Ong
 In search of an understandable consensus algorithm), "thesis" is Ongaro's.
 
 A node works in turns. A turn handles the messages that have arrived, or the timers that are due.
-The node's own messages leave only after `Raft.end_turn` has run.
+Outgoing messages are held until `Raft.end_turn` has run.
 
 Limits:
 - The set of nodes is fixed. A killed node needs a --data-dir, or it has forgotten its vote and log.
@@ -169,7 +169,7 @@ class Log:
     def __init__(self, base: int = 0, term: int = 0) -> None:
         self.base = base  # index of the last discarded entry (section 7)
         self.entries = [Entry(term, "", {})]  # [0] is the entry at `base`; only its term counts
-        self.ends = [0]  # running total of the entries' memory in bytes; only differences count
+        self.ends = [0]  # ends[j] - ends[i]: bytes of memory of the entries after i, up to j
         self.saved_index = base  # up to this index the disk has the same entries
 
     @property
@@ -184,7 +184,7 @@ class Log:
         return self.entries[index - self.base]
 
     def has(self, index: int, term: int) -> bool:
-        """Whether the entry at index >= base has this term."""
+        """Whether there is an entry of this term at `index`, which must be at least `base`."""
         return index <= self.last_index and self[index].term == term
 
     def append(self, *entries: Entry) -> None:
@@ -223,7 +223,7 @@ PAUSE = 1 / 40  # the wait before more entries go to a follower that has not ans
 LEASE = 0.9  # length of a lease; less than 1, for clocks differ in speed
 
 ROUND_TRIPS = 3.0  # an election timeout lasts for so many round trips
-MESSAGE_SIZE = 1_000_000  # bytes of memory; a message ends with the entry that reaches this size
+MESSAGE_SIZE = 1_000_000  # a message gets entries until they take so many bytes of memory
 LOG_KEPT = 10_000_000  # bytes of applied entries that stay in the log, for slow followers
 MAX_BACKLOG = 1_000  # requests that may wait; more would delay the answers of followers too long
 MAX_SIZE = 100_000  # bytes of a request; heartbeats wait behind it
@@ -234,12 +234,12 @@ MAX_NESTING = 100  # levels of lists and objects in a request; Python's json end
 class Follower:
     """The leader's view of another node. Times are in seconds, on the leader's clock."""
 
-    next_index: int  # the first entry of the next message; also moves when a message leaves
+    resend_from: int  # the next message begins here: with unconfirmed entries of the last one
     unsent_index: int  # the first entry that was never sent
     match_index: int = 0  # up to this index the follower's log equals the leader's (figure 2)
     sent_at: float = -math.inf  # when the last message left
     acked_sent_at: float = -math.inf  # send time of the newest message that it has answered
-    went_back_at: float = -math.inf  # when a refusal last moved next_index back
+    went_back_at: float = -math.inf  # when a refusal last moved resend_from back
 
 
 class Raft(Server):
@@ -267,7 +267,7 @@ class Raft(Server):
         self.term = 0
         self.voted_for: str | None = None
         self.log = Log()
-        self.timeout = FIRST_TIMEOUT  # election timeout in seconds; a promise lasts as long
+        self.timeout = FIRST_TIMEOUT  # election timeout in seconds; also the length of a promise
 
         # Volatile state on all servers
         self.role = "follower"  # or "pre-candidate", "candidate", "leader"
@@ -343,6 +343,30 @@ class Raft(Server):
     def say(self, text: str) -> None:
         self.node.log(f"{self.node.node_id} term {self.term}: {text}")
 
+    # Leases (thesis 6.4.1)
+    # A leader with a lease answers reads alone. No other node can become leader before the lease
+    # ends, so nobody can write what this leader does not know:
+    #
+    # 1. A node that hears its leader promises to vote for nobody for one election timeout, not even
+    #    for itself (`accept_leader`), and also if it restarts (`init`).
+    # 2. A majority has answered messages that left at `confirmed_at()` or later. So its promises
+    #    last one election timeout from then on. The lease is shorter, and the leader itself votes
+    #    for nobody before it ends.
+    # 3. A later leader needs the votes of a majority, and any two majorities share a node.
+
+    def reached_by_majority(self, mine: Any, theirs: Iterable[Any]) -> Any:
+        """The highest value that a majority of the nodes has reached. `mine` is this node's."""
+        return sorted([mine, *theirs])[-self.majority]
+
+    def confirmed_at(self) -> float:
+        """The last time at which a majority is known to have followed this leader."""
+        times = [follower.acked_sent_at for follower in self.followers.values()]
+        return float(self.reached_by_majority(self.node.now(), times))
+
+    def lease_end(self) -> float:
+        """The end of this leader's lease; -inf if this node is no leader."""
+        return self.confirmed_at() + LEASE * self.timeout if self.role == "leader" else -math.inf
+
     # Elections (section 5.2)
 
     def reset_election_deadline(self) -> None:
@@ -394,7 +418,7 @@ class Raft(Server):
         self.send_requests(self.forwarded_requests)  # earlier leaders may have lost them
 
     def campaign(self) -> None:
-        """Asks for votes, again and again: messages may be lost, and the network may get faster."""
+        """Asks for votes, repeatedly: messages may be lost, and each answer measures the network."""
         if self.role in ("pre-candidate", "candidate"):
             pre = self.role == "pre-candidate"
             self.node.broadcast({
@@ -492,7 +516,7 @@ class Raft(Server):
         self.node.send(client, {**res, "in_reply_to": op["msg_id"]})
 
     def give_up_requests(self) -> None:
-        """Fails old requests that were never forwarded. The others may still take effect."""
+        """Fails old requests that were never forwarded. Forwarded ones may still take effect."""
         before = (self.node.now() - REQUEST_TIMEOUT,)  # as a Request begins with its time
         old = bisect_left(self.new_requests, before)
         for _, client, op, _ in self.new_requests[:old]:
@@ -506,13 +530,13 @@ class Raft(Server):
         """Sends new entries, or a heartbeat. An unconfirmed entry is repeated once."""
         now, receivers = self.node.now(), defaultdict(list)
         for node_id, follower in self.followers.items():
-            previous = max(follower.next_index - 1, self.log.base)
+            previous = max(follower.resend_from - 1, self.log.base)
             last = self.log.index_at_offset(previous, MESSAGE_SIZE)
             pause = 0 if follower.acked_sent_at >= follower.sent_at else PAUSE
             if last < follower.unsent_index:
                 pause = HEARTBEAT  # the message would have no unsent entry
             if now >= follower.sent_at + pause * self.timeout:
-                follower.next_index = follower.unsent_index  # so each entry goes out twice
+                follower.resend_from = follower.unsent_index  # in case this message is lost
                 follower.unsent_index, follower.sent_at = last + 1, now
                 receivers[previous, last].append(node_id)
         for (previous, last), node_ids in receivers.items():  # most followers get the same message
@@ -583,20 +607,16 @@ class Raft(Server):
         follower.match_index = max(follower.match_index, match_index)
         if sent == self.confirmed_at():  # with this answer, a majority has answered the message
             self.round_trip += (self.node.now() - sent - self.round_trip) / 8
-            # The timeout only shrinks: with a longer one, the lease would outlast earlier promises.
+            # A leader never raises the timeout: its lease would outlast the promises made so far.
             if self.timeout > 2 * max(MIN_TIMEOUT, ROUND_TRIPS * self.round_trip):
                 self.timeout /= 2
         if success:
-            follower.next_index = max(follower.next_index, follower.match_index + 1)
-        elif sent > follower.went_back_at:  # else it answers a message from before that
+            follower.resend_from = max(follower.resend_from, follower.match_index + 1)
+        elif sent > follower.went_back_at:  # else the leader has gone back since that message
             follower.went_back_at = self.node.now()
-            follower.next_index = follower.unsent_index = follower.match_index + 1
+            follower.resend_from = follower.unsent_index = follower.match_index + 1
             if follower.unsent_index <= self.log.base:
                 self.send_snapshot(src, follower)
-
-    def reached_by_majority(self, mine: Any, theirs: Iterable[Any]) -> Any:
-        """The highest value that a majority of the nodes has reached. `mine` is this node's."""
-        return sorted([mine, *theirs])[-self.majority]
 
     def advance_commit_index(self) -> None:
         """Commits the entries that a majority has, if the last is of this term (section 5.4.2)."""
@@ -619,26 +639,6 @@ class Raft(Server):
                     self.answer_client(client, op, res)
         self.last_applied = self.commit_index
 
-    # Leases (thesis 6.4.1)
-    # A leader with a lease answers reads alone. No other node can become leader before the lease
-    # ends, so nobody can write what this leader does not know:
-    #
-    # 1. A node that hears its leader promises to vote for nobody for one election timeout, not even
-    #    for itself (`accept_leader`), and also if it restarts (`init`).
-    # 2. A majority has answered messages that left at `confirmed_at()` or later. So its promises
-    #    last one election timeout from then on. The lease is shorter, and the leader itself votes
-    #    for nobody before it ends.
-    # 3. A later leader needs the votes of a majority, and any two majorities share a node.
-
-    def confirmed_at(self) -> float:
-        """The last time at which a majority is known to have followed this leader."""
-        times = [follower.acked_sent_at for follower in self.followers.values()]
-        return float(self.reached_by_majority(self.node.now(), times))
-
-    def lease_end(self) -> float:
-        """The end of this leader's lease; -inf if this node is no leader."""
-        return self.confirmed_at() + LEASE * self.timeout if self.role == "leader" else -math.inf
-
     def serve_reads(self) -> None:
         """Answers reads without the log, once an entry of this term is committed (section 8).
 
@@ -655,7 +655,7 @@ class Raft(Server):
     # Snapshots (section 7)
 
     def compact(self) -> None:
-        """Discards old applied entries if the log is large. A disk first gets a snapshot."""
+        """Discards old applied entries if the log is large. With storage, saves a snapshot first."""
         index, log = self.last_applied, self.log
         # Snapshots are costly, so the log must also have grown by the size of the last one.
         size = self.storage.snapshot_size if self.storage else 0
@@ -677,7 +677,7 @@ class Raft(Server):
     def send_snapshot(self, node_id: str, follower: Follower) -> None:
         """Sends the state to a follower that lacks entries which this log has discarded."""
         index, now = self.last_applied, self.node.now()
-        follower.next_index, follower.unsent_index, follower.sent_at = index + 1, index + 1, now
+        follower.resend_from, follower.unsent_index, follower.sent_at = index + 1, index + 1, now
         self.node.send(node_id, {
             "type": "install_snapshot", "term": self.term, "sent": now, "timeout": self.timeout,
             "last_index": index, "last_term": self.log[index].term, "snapshot": self.snapshot(),

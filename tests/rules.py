@@ -268,12 +268,12 @@ def a_follower_commits_only_entries_that_match() -> str:
 
     A follower takes its own entries for the leader's, and applies them.
 
-    n3 has two entries that nobody else has, at indexes 3 and 4. n1 has other entries there, which
-    are committed: x=1 is at index 4. In this run a message has room for one entry. n3 refuses the
-    first message of n1, so n1 goes back. Its next message shows only that the logs agree up to
-    index 2. It also says that n1 has committed up to index 5, but that is about the entries of n1.
-    Without the rule, n3 marks its own two entries as committed. This program does not look at
-    committed entries again. So n3 keeps them, and later becomes leader without x=1.
+    All logs are equal up to index 2, which has y=1. At indexes 3 and 4, n3 has entries that nobody
+    else has. n1 has other ones there, which are committed, such as x=1. n3 refuses a message of n1.
+    So n1 begins again at index 2, the first one that n3 has not committed, and in this run a
+    message has room for one entry. That message also says: committed up to index 5. It means the
+    entries of n1. Without the rule, n3 takes it to mean its own, and marks them as committed. This
+    program never looks at a committed entry again. So n3 later becomes leader without x=1.
 
     n3 commits only up to index 2, where the message ends. The next messages replace its entries at
     indexes 3 and 4.
@@ -317,8 +317,8 @@ def a_later_last_term_wins_over_a_longer_log() -> str:
     votes for n1.
 
     n3 refuses n1, as its own last entry is of a later term. n1 lacks that entry, x=1, which may be
-    committed. The entries that only n1 has cannot be committed, or the leader of term 2 would have
-    had them.
+    committed. The entries that only n1 has cannot have been committed, or the leader of term 2
+    would have had them.
     """
     return (
         "cut n1, write_y n1, write_y n1 2, elect n2, write n2, heal, cut n2, beat n1, elect n1, "
@@ -453,9 +453,10 @@ def an_operation_takes_effect_once() -> str:
 
     In the paper, a client that got no answer repeats its request. Here a server repeats it. n2
     passes x=1 on to the leader, n1, which writes it and answers the client. Then another client
-    writes x=2, and n1 crashes. n2 has not seen the answer, and a request can be lost with its
-    leader. So n2 gives the request to the next leader, which is n2 itself, and x=1 is in the log a
-    second time. Without the rule, that changes x back.
+    writes x=2, and n1 crashes. A request can be lost with its leader. So each server repeats its
+    recent requests for a new leader, and leaves it to the rule to skip those that are done. Here
+    the new leader is n2 itself, and x=1 is in the log a second time. Without the rule, that
+    changes x back.
 
     The servers remember the number of each client's last request. So the second x=1 is in the log,
     but has no effect.
@@ -494,14 +495,14 @@ def an_old_snapshot_is_ignored() -> str:
 
     A server goes back to an old snapshot, and loses a write that it has confirmed.
 
-    n1 sends n3 a snapshot with x=1. It is late, so n1 sends it again, and n3 installs that. Then
-    x=2 is committed, as n1 and n3 have it. n3 makes a snapshot of its own, with x=2, and deletes
-    the entry. Now the late snapshot arrives. Without the rule, n3 puts it in the place of its own,
-    and has x=2 no more. Then n1 crashes, and x=2 is lost.
+    An old snapshot must not erase what came after it. The paper says so of entries. It also holds
+    if those entries are in a newer snapshot by now. n1 sends n3 a snapshot with x=1. It is late, so
+    n1 sends it again, and n3 installs that. Then x=2 is committed, as n1 and n3 have it. n3 makes a
+    snapshot of its own, with x=2, and deletes the entry. Now the late snapshot arrives. Without the
+    rule, n3 puts it in the place of its own, and has x=2 no more. Then n1 crashes, and x=2 is lost.
 
     n3 ignored the snapshot, as it has committed more than that. n1 counted the copy of n3 when it
-    committed x=2, so n3 must never lose it. In the paper's sentence x=2 would still be an entry.
-    Here it is only in the newer snapshot of n3, so n3 keeps that.
+    committed x=2, so n3 must never lose it.
     """
     return (
         "cut n3, write n1, compact n1, heal, delay install_snapshot, wait 0.2, delay nothing, "

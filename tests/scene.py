@@ -187,7 +187,7 @@ class Scene(World):
             linked = [other for other in reached if frozenset((id, other)) not in self.cuts]
             followers = [other for other in linked if self.rafts[other].leader == id != other]
             if self._view(id).role == "leader" and id != node_id and followers:
-                self.tell("was silent for so long that its followers gave it up", id)
+                self.tell("was silent for so long that its followers gave up on it", id)
         latest = max(self.rafts[id].term for id in reached)
         while self.rafts[node_id].term <= latest:
             self.campaign(node_id)
@@ -266,7 +266,7 @@ class Scene(World):
         reads = [op for op in self.history if op.f == "read" and op.type != "invoke"]
         if value := reads[-1].value:
             return f"The client reads x={value}, as it must: that was the last write to x."
-        return "The client reads that there is no x, as it may: nobody had been told of x=1."
+        return "The client reads that there is no x, as it may: no write had been acknowledged."
 
     # Telling
 
@@ -514,13 +514,13 @@ class RaftScene(Scene):
         src, dest, body = message["src"], message["dest"], message["body"]
         if body["type"] == "install_snapshot" and name_of(message) in map(name_of, self.waiting):
             self.tell("sent its snapshot again", src)
-        super().sent(node, message)
         if body["type"] == "forwarded":
             for client, op, _ in body["requests"]:
                 if client not in self.asking and "value" in op:
                     self.tell(f"sent x={op['value']} again, to {dest}", src)
                 elif "value" in op:
                     self.tell(f"passed x={op['value']} on to {dest}", src)
+        super().sent(node, message)
 
 
 def turns(place: float) -> Any:
