@@ -418,7 +418,7 @@ class Raft(Server):
         self.send_requests(self.forwarded_requests)  # earlier leaders may have lost them
 
     def campaign(self) -> None:
-        """Asks for votes, repeatedly: messages may be lost, and each answer measures the network."""
+        """Asks for votes, repeatedly: messages may be lost, and answers measure the network."""
         if self.role in ("pre-candidate", "candidate"):
             pre = self.role == "pre-candidate"
             self.node.broadcast({
@@ -655,7 +655,7 @@ class Raft(Server):
     # Snapshots (section 7)
 
     def compact(self) -> None:
-        """Discards old applied entries if the log is large. With storage, saves a snapshot first."""
+        """Discards old applied entries if the log is large. Storage gets a snapshot first."""
         index, log = self.last_applied, self.log
         # Snapshots are costly, so the log must also have grown by the size of the last one.
         size = self.storage.snapshot_size if self.storage else 0
