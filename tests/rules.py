@@ -229,8 +229,8 @@ def the_entry_before_the_new_ones_must_match() -> str:
 
     n1 has y=1 and y=2, which nobody else has. The others have committed x=1 at index 1. Then n3
     leads, and sends y=3 for index 2. Its message also names the entry before that: index 1, term 2.
-    Without the rule, n1 does not compare that with its own log, and keeps y=1 at index 1. Then n1
-    becomes leader, without x=1.
+    Without the rule, n1 checks only that it has an entry at index 1, and not its term. So it keeps
+    y=1 there. Then n1 becomes leader, without x=1.
 
     n1 refuses the message, as its entry at index 1 is of term 1. So n3 goes back, and sends x=1,
     too.
@@ -268,12 +268,12 @@ def a_follower_commits_only_entries_that_match() -> str:
 
     A follower takes its own entries for the leader's, and applies them.
 
-    All logs are equal up to index 2, which has y=1. At indexes 3 and 4, n3 has entries that nobody
-    else has. n1 has other ones there, which are committed, such as x=1. n3 refuses a message of n1.
-    So n1 begins again at index 2, the first one that n3 has not committed, and in this run a
-    message has room for one entry. That message also says: committed up to index 5. It means the
-    entries of n1. Without the rule, n3 takes it to mean its own, and marks them as committed. This
-    program never looks at a committed entry again. So n3 later becomes leader without x=1.
+    A message can end before the wrong entries of a follower. Here n3 has wrong entries at indexes 3
+    and 4. n1 has other ones there, which are committed, such as x=1. n1 sends its log to n3 again,
+    one entry in each message. The entry at index 2 matches, but that says nothing about indexes 3
+    and 4. The same message says that n1 has committed up to index 5. Without the rule, n3 marks its
+    own, wrong entries as committed. This program never looks at a committed entry again. So n3
+    later becomes leader without x=1.
 
     n3 commits only up to index 2, where the message ends. The next messages replace its entries at
     indexes 3 and 4.
@@ -451,12 +451,11 @@ def an_operation_takes_effect_once() -> str:
 
     A write that is done again, by a new leader, undoes a later write.
 
-    In the paper, a client that got no answer repeats its request. Here a server repeats it. n2
-    passes x=1 on to the leader, n1, which writes it and answers the client. Then another client
-    writes x=2, and n1 crashes. A request can be lost with its leader. So each server repeats its
-    recent requests for a new leader, and leaves it to the rule to skip those that are done. Here
-    the new leader is n2 itself, and x=1 is in the log a second time. Without the rule, that
-    changes x back.
+    A request or its answer can be lost, and the sender cannot tell which. So it must send again,
+    and a write can be in the log twice. In the paper, the client sends again. Here servers do: they
+    keep no track of the requests that they pass on, and repeat the recent ones for each new leader.
+    n2 passes x=1 on to n1, which writes it. Then another client writes x=2, and n1 crashes. n2
+    becomes leader, and puts x=1 in the log again. Without the rule, that changes x back.
 
     The servers remember the number of each client's last request. So the second x=1 is in the log,
     but has no effect.
@@ -473,11 +472,10 @@ def a_snapshot_also_tells_which_requests_are_done() -> str:
 
     A server that got a snapshot repeats an old write, which undoes a later write.
 
-    n3 passes x=1 on to the leader, n1, which writes it and answers the client. Then another client
-    writes x=2. n2 was cut off, and gets both writes with a snapshot. n1 crashes, and n2 becomes
-    leader. n3 has not seen the answer to x=1, and sends it again, to n2. (In the paper, a
-    client that got no answer does that.) Without the rule, n2 does not know that x=1 is done, and
-    changes x back.
+    A server learns which requests are done by applying their entries. Here n2 is cut off while x=1
+    and then x=2 are written. It gets a snapshot, and never applies these entries. n1 crashes, and
+    n2 becomes leader. n3 had passed x=1 on to n1, and repeats that request for the new leader (see
+    the page before). Without the rule, n2 takes it for a new one, and changes x back.
 
     The snapshot also has the number of each client's last request. So n2 knows that x=1 is done.
     The second x=1 is in the log, but has no effect.
@@ -495,14 +493,14 @@ def an_old_snapshot_is_ignored() -> str:
 
     A server goes back to an old snapshot, and loses a write that it has confirmed.
 
-    An old snapshot must not erase what came after it. The paper says so of entries. It also holds
-    if those entries are in a newer snapshot by now. n1 sends n3 a snapshot with x=1. It is late, so
-    n1 sends it again, and n3 installs that. Then x=2 is committed, as n1 and n3 have it. n3 makes a
-    snapshot of its own, with x=2, and deletes the entry. Now the late snapshot arrives. Without the
-    rule, n3 puts it in the place of its own, and has x=2 no more. Then n1 crashes, and x=2 is lost.
+    n1 sends n3 a snapshot with x=1. It is late, so n1 sends it again, and n3 installs that. Then
+    x=2 is committed, as n1 and n3 have it. n3 makes a snapshot of its own, with x=2, and deletes
+    the entry. Now the late snapshot arrives. Without the rule, n3 puts it in the place of its own,
+    and has x=2 no more. Then n1 crashes, and x=2 is lost.
 
-    n3 ignored the snapshot, as it has committed more than that. n1 counted the copy of n3 when it
-    committed x=2, so n3 must never lose it.
+    n3 ignored the snapshot, as it has committed more than that. The paper says that a server keeps
+    the entries that follow an old snapshot. n3 has x=2 only in its own, newer snapshot, so it must
+    keep that one.
     """
     return (
         "cut n3, write n1, compact n1, heal, delay install_snapshot, wait 0.2, delay nothing, "
@@ -550,8 +548,9 @@ def a_follower_keeps_its_promise() -> str:
     hear n1, asks n2 for its vote. (In this run, n3 is made to ask at once.) Without the rule, n2
     votes for n3.
 
-    n2 refuses n3 until its promise ends. n3 asks again, and gets the vote when the lease of n1 has
-    ended, too.
+    n2 refuses n3 until its promise ends. n3 keeps asking, and gets the vote when the lease of n1
+    has ended, too. (The paper has this rule against servers that disrupt a cluster. With leases,
+    safety depends on it.)
     """
     return "cut n1 n3, wait 0.4, cut n1, campaign n3, wait_for_leader, write n3, read n1"
 
