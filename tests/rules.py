@@ -268,7 +268,7 @@ def a_follower_commits_only_entries_that_match() -> str:
 
     A follower takes its own entries for the leader's, and applies them.
 
-    A message can end before the wrong entries of a follower. Here n3 has wrong entries at indexes 3
+    A leader may send only a part of its log in a message. Here n3 has wrong entries at indexes 3
     and 4. n1 has other ones there, which are committed, such as x=1. n1 sends its log to n3 again,
     one entry in each message. The entry at index 2 matches, but that says nothing about indexes 3
     and 4. The same message says that n1 has committed up to index 5. Without the rule, n3 marks its
@@ -380,7 +380,7 @@ def the_term_is_stored() -> str:
 
     n1 leads term 1, and loses the links to the others. They restart. Without the rule, they begin
     with term 0 again, and take their stored votes for votes of term 0. So term 1 is new to them:
-    they vote again, and elect n2.
+    they vote again, and elect n2. It appends a second no-op of term 1, at index 2.
 
     n2 and n3 read from their disks that there was a term 1. So n2 leads term 2, and n1 stops
     leading when it hears of that.
@@ -453,9 +453,10 @@ def an_operation_takes_effect_once() -> str:
 
     A request or its answer can be lost, and the sender cannot tell which. So it must send again,
     and a write can be in the log twice. In the paper, the client sends again. Here servers do: they
-    keep no track of the requests that they pass on, and repeat the recent ones for each new leader.
-    n2 passes x=1 on to n1, which writes it. Then another client writes x=2, and n1 crashes. n2
-    becomes leader, and puts x=1 in the log again. Without the rule, that changes x back.
+    do not check which of the requests that they passed on are done, and repeat all recent ones for
+    each new leader. n2 passes x=1 on to n1, which writes it. Then another client writes x=2, and n1
+    crashes. n2 becomes leader, and puts x=1 in the log again. Without the rule, that changes x
+    back.
 
     The servers remember the number of each client's last request. So the second x=1 is in the log,
     but has no effect.
@@ -496,7 +497,7 @@ def an_old_snapshot_is_ignored() -> str:
     n1 sends n3 a snapshot with x=1. It is late, so n1 sends it again, and n3 installs that. Then
     x=2 is committed, as n1 and n3 have it. n3 makes a snapshot of its own, with x=2, and deletes
     the entry. Now the late snapshot arrives. Without the rule, n3 puts it in the place of its own,
-    and has x=2 no more. Then n1 crashes, and x=2 is lost.
+    and has x=2 no more. Then n1 crashes, and n3 votes for n2, which lacks x=2, too.
 
     n3 ignored the snapshot, as it has committed more than that. The paper says that a server keeps
     the entries that follow an old snapshot. n3 has x=2 only in its own, newer snapshot, so it must

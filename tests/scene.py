@@ -224,7 +224,7 @@ class Scene(World):
         if client in self.asking and self._view(node_id).role == "leader" and (
             2 * len(silent) >= len(self.ids)
         ):
-            self.tell(f"got no reply from {join(silent)}, so it does not answer", node_id)
+            self.tell(f"got no reply from {join(silent)}, so it does not answer yet", node_id)
 
     def end(self) -> None:
         """Mends all links, and lets clients have their answers. Tells these, and who leads then."""
