@@ -27,7 +27,7 @@ def sentence(record: Record) -> str:
     for event in record.history:
         if event.index in named_indices:
             why = re.sub(rf"[Pp]rocess {event.process}\b", record.client_of(event), why)
-    needs_others = record.options.node_count > 1 and record.workload.keeps
+    needs_others = record.options.node_count > 1 and record.workload.is_stateful
     if needs_others and not record.between_servers:
         why += "\nThe nodes sent no message to each other."
     return re.sub(r" \(event \d+\)", "", why)

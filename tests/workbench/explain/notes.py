@@ -35,7 +35,7 @@ def no_talk(record: Record) -> Iterator[Finding]:
     if record.facts.early or has_direct_link or shares_service:
         return
     nodes = record.options.node_ids
-    if len(nodes) > 1 and record.workload.keeps and record.history and record.is_whole:
+    if len(nodes) > 1 and record.workload.is_stateful and record.history and record.is_whole:
         names = " and ".join(nodes) if len(nodes) == 2 else f"The {len(nodes)} nodes"
         yield Finding(
             f"{names} never exchange a message, and use no service in common.",

@@ -66,7 +66,7 @@ def never_ok(record: Record) -> Iterator[Finding]:
     ):
         return
     if ok_kinds or len(kinds) == 1:
-        failed_kinds = sorted(kinds - ok_kinds - record.workload.spared)
+        failed_kinds = sorted(kinds - ok_kinds - record.workload.may_all_fail)
     else:
         failed_kinds = [""]  # one finding for all kinds
     for f in failed_kinds:
@@ -95,7 +95,7 @@ def never_ok_so_far(record: Record) -> str:
     Returns "" if it is too early to tell: a right node may refuse the first ones.
     """
     events = clients(record.history)
-    ok_kinds = {op.f for op in events if op.type == "ok"} | record.workload.spared
+    ok_kinds = {op.f for op in events if op.type == "ok"} | record.workload.may_all_fail
     failures = [op for op in events if op.type in ("fail", "info") and not _is_of_data(op)]
     if record.options.nemesis or record.history[-1].time < record.facts.start + PATIENCE:
         failures = [op for op in failures if op.error == MALFORMED]

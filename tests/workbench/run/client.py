@@ -142,7 +142,7 @@ class Completion(NamedTuple):
     problem: str = ""
 
 
-def completion(error: Exception, is_read: bool, catches: bool) -> Completion:
+def completion(error: Exception, is_read: bool, catches_errors: bool) -> Completion:
     """Returns the completion of an operation that raised this error.
 
     Maelstrom's with-errors does the same: without a definite error, a read has failed, and another
@@ -155,7 +155,7 @@ def completion(error: Exception, is_read: bool, catches: bool) -> Completion:
             return Completion("info")
         case Malformed():
             return Completion("info", MALFORMED, str(error))
-        case NoReply() if catches:
+        case NoReply() if catches_errors:
             return Completion(unsure_type, NET_TIMEOUT)
         case NoReply():
             return Completion("info", f"{INDETERMINATE}Client read timeout")
@@ -168,7 +168,7 @@ def completion(error: Exception, is_read: bool, catches: bool) -> Completion:
                 problem = f"the code of an error must be an integer, not {code!r:.60}"
             else:
                 problem = "an error must have a code, an integer; this one has none"
-            if not catches:
+            if not catches_errors:
                 return Completion("info", _thrown(code, name, is_definite, reply), problem)
             details = [Keyword(name), reply.get("text")]
             return Completion("fail" if is_definite else unsure_type, details, problem)

@@ -38,7 +38,7 @@ def judge_run(record: Record) -> Verdict:
         Keyword("timeline"): {VALID: True},
         Keyword("exceptions"): {VALID: not problems}
         | ({Keyword("exceptions"): problems} if problems else {}),
-        Keyword("stats"): stats(events, record.workload.spared),
+        Keyword("stats"): stats(events, record.workload.may_all_fail),
         Keyword("availability"): availability(events, options.availability),
         Keyword("net"): net(record),
         Keyword("workload"): verdict.results,
@@ -62,14 +62,14 @@ def judge_run(record: Record) -> Verdict:
     return Verdict(valid, parts, verdict.findings, verdict.files)
 
 
-def stats(events: Sequence[Op], spared: Collection[str] = ()) -> Results:
+def stats(events: Sequence[Op], may_all_fail: Collection[str] = ()) -> Results:
     """Counts operations, overall and by kind. One of each kind at least must be ok.
 
-    As in jepsen.tests.kafka (stats-checker), the kinds that are `spared` do not matter.
+    As in jepsen.tests.kafka (stats-checker), the kinds in `may_all_fail` do not matter.
     """
     kinds = sorted({op.f for op in events})
     by_f = {Keyword(f): _counts([op for op in events if op.f == f]) for f in kinds}
-    is_valid = all(counts[VALID] for f, counts in by_f.items() if f.name not in spared)
+    is_valid = all(counts[VALID] for f, counts in by_f.items() if f.name not in may_all_fail)
     return {**_counts(events), VALID: is_valid, Keyword("by-f"): by_f}
 
 

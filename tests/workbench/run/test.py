@@ -138,12 +138,12 @@ class Run:
             # In Maelstrom, a node that was killed may never be asked again, and so be right.
             self._begin(len(self._workers))
             await self._rest()
-        if self.workload.last:
+        if self.workload.final_operation:
             self.console.progress("")
             self.console.info("workbench", "Waiting for recovery...")
             self.console.flush()
             await asyncio.sleep(self.options.recovery)
-            self.services.seq_kv.is_slow = self.workload.last == "read"
+            self.services.seq_kv.is_slow = self.workload.final_operation == "read"
             await self.workload.finish([partial(self._perform, worker) for worker in self._workers])
 
     def _watch(self, event: str, message: Message) -> None:
@@ -241,13 +241,13 @@ class Run:
         try:
             result = await getattr(self.workload, f)(client, value)
         except (NoReply, Refused, Malformed, Crashed) as error:
-            outcome = completion(error, f in self.workload.reads, self.workload.catches)
+            outcome = completion(error, f in self.workload.reads, self.workload.catches_errors)
             if outcome.problem:
                 self.advice.malformed(client, f, value, outcome.problem)
             op = self._note(process, outcome.type, f, value, outcome.error, extras)
             if outcome.type == "info":  # it may still take effect, so a new process continues
                 worker.process += len(self._workers)
-                if not self.workload.is_reusable:
+                if not self.workload.reuses_clients:
                     is_timeout = isinstance(error, NoReply)
                     why = "its time-out" if is_timeout else "its operation had ended unknown"
                     self._stale[worker.thread] = why

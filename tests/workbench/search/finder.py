@@ -161,7 +161,7 @@ class Finder:
         given = self._given
         if self._simulates and self._random.random() > REAL:
             given = replace(given, simulate=True)
-        if WORKLOADS[given.workload].last and not given.simulate:
+        if WORKLOADS[given.workload].final_operation and not given.simulate:
             given = replace(given, recovery=SHORT_RECOVERY)
         least = 1.0
         if not (self.best or self._current) and self.runs % 2:

@@ -77,7 +77,7 @@ def failed_operation(record: Record) -> list[Line]:
 
     Kinds of operations that were never ok come first. Of these it is the first one that is short.
     """
-    events = [op for op in clients(record.history) if op.f not in record.workload.spared]
+    events = [op for op in clients(record.history) if op.f not in record.workload.may_all_fail]
     was_ok = {op.f for op in events if op.type == "ok"}
     failed = [op for op in events if op.type in ("fail", "info")]
     stretches, times = list[Sequence[Sent]](), [message.sent for message in record.messages]

@@ -104,7 +104,7 @@ def judge_history(
         raise HistoryError(f"the workload {name} has no operation {', '.join(unknown_names)}")
     completions = [completion for completion, _ in paired(clients(ops))]
     verdict = workload(random.Random(), settings or Settings()).check(ops)
-    if cut_short and workload.last and verdict.valid is False:
+    if cut_short and workload.final_operation and verdict.valid is False:
         findings = [finding for finding in verdict.findings if not finding.missing]
         verdict = replace(verdict, findings=findings)
         if not verdict.why:

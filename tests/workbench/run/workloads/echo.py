@@ -25,7 +25,7 @@ class Echo(Workload):
     """Sends payloads, and expects them back."""
 
     name = "echo"
-    keeps = False
+    is_stateful = False
 
     def next(self, free: Sequence[Worker], workers: Sequence[Worker], now: float) -> Next:
         return Next(self.random.choice(free), "echo", f"Please echo {self.random.randrange(128)}")

@@ -28,7 +28,7 @@ class GSet(GrowingSet):
 
     name = "g-set"
     adds = "add"
-    catches = False
+    catches_errors = False
 
     async def add(self, client: Client, element: int) -> int:
         await client.call("add", {"element": element})

@@ -16,7 +16,7 @@ from .workload import FINAL, Do, Settings, Workload
 class GrowingSet(Workload):
     """Adds the elements 0, 1, 2, ..., and reads as often."""
 
-    last = "read"
+    final_operation = "read"
     adds: ClassVar[str]  # the name of the operation that adds an element
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:

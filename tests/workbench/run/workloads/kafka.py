@@ -71,9 +71,9 @@ class Kafka(Workload):
     name = "kafka"
     service = "lin-kv"
     remark = "crash: a client, not a node, ended and began anew. assign: it chose its keys."
-    spared = frozenset({"crash", "debug-topic-partitions"})
+    may_all_fail = frozenset({"crash", "debug-topic-partitions"})
     reads = frozenset({"assign"})
-    last = "poll"
+    final_operation = "poll"
 
     @classmethod
     def knows(cls, f: str) -> bool:

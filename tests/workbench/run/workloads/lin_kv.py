@@ -48,7 +48,7 @@ class LinKv(Workload):
 
     name = "lin-kv"
     timeout = None
-    is_reusable = True
+    reuses_clients = True
     is_linearizable = True
     reads = frozenset({"read"})
     threads_per_node = 2

@@ -33,8 +33,8 @@ class PnCounter(Workload):
 
     name = "pn-counter"
     service = "seq-kv"
-    catches = False
-    last = "read"
+    catches_errors = False
+    final_operation = "read"
 
     def draw(self) -> tuple[str, int | None]:
         if self.random.random() < 0.5:

@@ -60,7 +60,7 @@ class Transactional(Workload):
     not compare it with the request. A difference is a warning.
     """
 
-    is_reusable = True
+    reuses_clients = True
     write: ClassVar[str]  # the f of a write
     read: ClassVar[str]  # a read in a reply, for an error text
 

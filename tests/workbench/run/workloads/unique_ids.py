@@ -23,8 +23,8 @@ class UniqueIds(Workload):
     """Asks for ids, and expects no id twice."""
 
     name = "unique-ids"
-    keeps = False
-    is_reusable = True
+    is_stateful = False
+    reuses_clients = True
 
     def draw(self) -> tuple[str, None]:
         return "generate", None

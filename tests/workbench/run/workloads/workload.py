@@ -67,20 +67,22 @@ class Workload(ABC):
     """
 
     name: ClassVar[str]
-    reads: ClassVar[frozenset[str]] = frozenset()  # they fail, and are not unknown, without a reply
-    spared: ClassVar[frozenset[str]] = frozenset()  # of each other kind, one at least must be ok
+    # The operations that change nothing. Without a reply they have failed, and are not unknown.
+    reads: ClassVar[frozenset[str]] = frozenset()
+    # The kinds of operations of which none need be ok. Of each other kind, at least one must be.
+    may_all_fail: ClassVar[frozenset[str]] = frozenset()
     remark: ClassVar[str] = ""  # explains the names of operations in the results
     service: ClassVar[str] = ""  # in which nodes may keep their data
     is_linearizable: ClassVar[bool] = False  # whether each read must find the latest write
-    keeps: ClassVar[bool] = True  # whether nodes must remember what clients sent
-    last: ClassVar[str | None] = None  # operation of each thread when the nodes have recovered
+    is_stateful: ClassVar[bool] = True  # whether nodes must remember what clients sent
+    final_operation: ClassVar[str | None] = None  # each thread does it after the recovery
     timeout: ClassVar[float | None] = 5.0  # seconds; None depends on the latency, as in lin-kv
     # Whether a client is used again after an unknown outcome. Otherwise it leaves the network, and
     # a late answer to it breaks the protocol.
-    is_reusable: ClassVar[bool] = False
+    reuses_clients: ClassVar[bool] = False
     # Whether clients catch errors. Otherwise any error makes the outcome unknown.
-    catches: ClassVar[bool] = True
-    threads_per_node: ClassVar[int] = 1  # the number of threads is a multiple of so many a node
+    catches_errors: ClassVar[bool] = True
+    threads_per_node: ClassVar[int] = 1  # --concurrency is a multiple of this times the nodes
 
     @classmethod
     def has(cls, op: Op) -> bool:
@@ -91,7 +93,7 @@ class Workload(ABC):
     def knows(cls, f: str) -> bool:
         """Returns whether an operation has this name: a coroutine of the workload's own."""
         is_operation = iscoroutinefunction(getattr(cls, f, None)) and not hasattr(Workload, f)
-        return is_operation or f in cls.spared
+        return is_operation or f in cls.may_all_fail
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         self.random, self.settings = rng, settings
@@ -115,7 +117,7 @@ class Workload(ABC):
 
     async def finish(self, threads: Sequence[Do]) -> None:
         """Does the last operations of all threads, when the nodes have recovered."""
-        await asyncio.gather(*[do(self.last, None, FINAL) for do in threads])
+        await asyncio.gather(*[do(self.final_operation, None, FINAL) for do in threads])
 
     @abstractmethod
     def check(self, history: Sequence[Op]) -> Verdict:
