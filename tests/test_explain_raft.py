@@ -10,6 +10,7 @@ import pytest
 from simulated import simulate
 from terminal import ROOT
 from workbench.explain.raft import broken_rules, progress, traffic
+from workbench.explain.raft.traffic import AppendEntries
 from workbench.files.edn import Keyword
 from workbench.files.history import Op
 from workbench.files.journal import Journal, Sent
@@ -188,9 +189,9 @@ def test_a_raft_with_other_messages_is_told_once_that_it_is_not_judged(why: str)
 def test_the_messages_and_entries_of_our_own_rafts_are_read(program: str, tmp_path: Path) -> None:
     """Else a change of their fields would silence the rules, and the soak would see less."""
     run = simulate(tmp_path, ROOT / program, "-w lin-kv --node-count 3 --time-limit 6")
-    appends = [message for message in traffic.read(run) if message.kind == "append_entries"]
+    appends = [message for message in traffic.read(run) if isinstance(message, AppendEntries)]
     assert any(append.body["entries"] for append in appends)
-    assert all(len(append.log) == 1 + len(append.body["entries"]) for append in appends)
+    assert all(len(append.terms) == 1 + len(append.body["entries"]) for append in appends)
 
 
 def test_an_excerpt_of_a_message_says_nothing() -> None:
@@ -295,6 +296,6 @@ def test_a_node_that_gets_messages_and_does_not_campaign_is_noted(
     requests: int, is_noted: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The requests of clients have reset its timer."""
-    monkeypatch.setattr(progress, "LONG", 5)  # a message takes 2 ns here
+    monkeypatch.setattr(progress, "MAX_ELECTION_TIMEOUT", 5)  # a message takes 2 ns here
     notes = broken_rules(recorded(ask("n1", 1), *[READING] * requests, ask("n1", 2)))
     assert any("n1 neither answered a leader " in note.text for note in notes) == is_noted

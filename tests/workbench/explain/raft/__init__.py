@@ -1,8 +1,14 @@
 """Raft's rules, judged from the messages of a run. Sections and figures are those of the paper.
 
-    traffic    reads the messages
-    safety     rules without which a client may get a wrong answer
-    progress   rules without which a cluster stands still, or loses its leader
+    traffic           reads the messages
+    progress          rules without which a cluster stands still, or loses its leader
+    safety            replays the run for the rules without which a client may get a wrong answer:
+      knowledge       what each node may know
+      elections       one vote in a term, and one leader with a majority
+      leader_logs     logs are equal up to an entry that they share
+      follower_logs   a node keeps its entries, and votes only for a log that is up to date
+      commits         a client hears of success only when its entry is committed
+      reads           a read finds the writes that are done
 
 No right Raft is accused, however it counts, and whatever else it does:
 

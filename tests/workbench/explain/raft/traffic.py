@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import Any
+import math
+import re
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, NamedTuple
 
 from ...files.finding import Finding
 from ...files.journal import Body, Sent
 from ...run.record import Record
 
-# The fields of each message besides HEAD: those of the tutorial, and those of raft.py
+COMMON_FIELDS = {"type", "msg_id", "in_reply_to", "term"}
+# The other fields of each message: those of the tutorial, and those of raft.py
 FORMS = {
     "request_vote": (
         {"candidate_id", "last_log_index", "last_log_term"},
@@ -23,45 +27,127 @@ FORMS = {
     ),
     "append_entries_res": ({"success"},),  # and any others, such as match_index
 }  # fmt: skip
-HEAD = {"type", "msg_id", "in_reply_to", "term"}
-Last = tuple[int, float]  # the term and the index of an entry. A log that is later ends greater.
+UNKNOWN_INDEX = -math.inf
+WRITE = re.compile('"(write|cas|w|append)"')  # in the body of a request that may change data
 
 
 class Foreign(ValueError):
     """A Raft has other messages than the tutorial's. The text says how they differ."""
 
 
-@dataclass(slots=True)
-class Message:
-    """A message, as far as Raft's rules need it."""
+class EntryId(NamedTuple):
+    """Names an entry. Of two logs, the one with the greater last entry is more up to date."""
 
-    sent: Sent
+    term: int
+    at: float  # its index, or UNKNOWN_INDEX
+
+    def __str__(self) -> str:
+        entry = "an entry" if self.at == UNKNOWN_INDEX else f"entry {self.at}"
+        return f"{entry} of term {self.term}"
+
+
+@dataclass(eq=False)
+class Message:
+    """Any message of a run. The four of figure 2 have their own classes, but pre-votes do not."""
+
+    envelope: Sent
     body: Body
-    kind: str  # its type, or "" for a pre-vote of raft.py
     term: int = 0
     request: Message | None = None  # the request that it answers, if that is certain
-    log: dict[int, int] = field(default_factory=dict)  # of an append: the terms, by index
 
     @property
-    def before(self) -> int:
-        """Of an append: the index before the new entries."""
-        return min(self.log)
+    def src(self) -> str:
+        return self.envelope.src
 
     @property
-    def end(self) -> int:
-        """Of an append: the index of the last entry."""
-        return self.before + len(self.body["entries"])
+    def dest(self) -> str:
+        return self.envelope.dest
 
     @property
-    def last(self) -> Last:
-        """Of a request for votes: the last entry of the candidate."""
-        return self.body["last_log_term"], self.body["last_log_index"]
+    def time(self) -> int:
+        """When it was sent, in ns."""
+        return self.envelope.sent
+
+    @property
+    def is_snapshot(self) -> bool:
+        return "snapshot" in self.envelope.type
+
+    @property
+    def is_write(self) -> bool:
+        return bool(WRITE.search(self.envelope.body))
+
+    @property
+    def fulfils(self) -> Message | None:
+        """The request of which this message says that it is done, as write_ok does of a write."""
+        request = self.request
+        return request if request and self.envelope.type == f"{request.envelope.type}_ok" else None
+
+
+class RequestVote(Message):
+    @property
+    def last_entry(self) -> EntryId:
+        """The last entry of the candidate's log."""
+        return EntryId(self.body["last_log_term"], self.body["last_log_index"])
+
+
+class VoteResult(Message):
+    @property
+    def granted(self) -> Any:
+        return self.body.get("vote_granted", self.body.get("granted"))
+
+
+class AppendEntries(Message):
+    @property
+    def entries(self) -> list[Any]:
+        return self.body["entries"] or []  # in Go, it may be null
+
+    @property
+    def prev_index(self) -> int:
+        return int(self.body["prev_log_index"])
+
+    @property
+    def prev_term(self) -> int:
+        return int(self.body["prev_log_term"])
+
+    @property
+    def last_index(self) -> int:
+        return self.prev_index + len(self.entries)
+
+    @cached_property
+    def terms(self) -> dict[int, int]:
+        """The terms of the previous entry and of the new ones, by index, if they can be read."""
+        terms = enumerate([self.prev_term, *map(_term_of, self.entries)], self.prev_index)
+        return {index: term for index, term in terms if type(term) is int}
+
+
+class AppendResult(Message):
+    @property
+    def success(self) -> Any:
+        return self.body["success"]
+
+    @property
+    def details(self) -> list[Any]:
+        """The values of the fields that the tutorial does not have, such as match_index."""
+        return [self.body[name] for name in self.body.keys() - COMMON_FIELDS - {"success"}]
 
     @property
     def has_excuse(self) -> bool:
-        """Of a refusal: whether it may say why, such as "busy". Numbers only tell of its log."""
-        others = self.body.keys() - HEAD - {"success"}
-        return not {type(self.body[name]) for name in others} <= {int, type(None)}
+        """Whether a refusal may have another reason than the log, such as "busy"."""
+        return any(type(value) not in (int, type(None)) for value in self.details)
+
+    @property
+    def append(self) -> AppendEntries | None:
+        """The request that it answers, if that is certain, and if both are of one term."""
+        request = self.request
+        return request if isinstance(request, AppendEntries) and request.term == self.term else None
+
+
+CLASSES = {
+    "request_vote": RequestVote,
+    "request_vote_res": VoteResult,
+    "append_entries": AppendEntries,
+    "append_entries_res": AppendResult,
+}
 
 
 def read(record: Record) -> list[Message]:
@@ -69,51 +155,48 @@ def read(record: Record) -> list[Message]:
 
     Raises Foreign if they are not those of the tutorial.
     """
-    types = {sent.type for sent in record.messages}
+    types = {envelope.type for envelope in record.messages}
     if not {"request_vote", "append_entries"} <= types:
         return []
     messages, requests = list[Message](), dict[tuple[str, str], Message | None]()
-    for sent in record.messages:
-        if sent.sent > record.gap[0] or (sent.type in FORMS and not sent.is_whole):
+    for envelope in record.messages:
+        if envelope.sent > record.gap[0] or (envelope.type in FORMS and not envelope.is_whole):
             break
-        messages.append(message := _parsed(sent))
-        message.request = requests.get((sent.dest, str(sent.in_reply_to)))
-        if sent.msg_id is not None:  # an id that is used again proves nothing
-            id = sent.src, str(sent.msg_id)
+        message = _parse(envelope)
+        message.request = requests.get((message.dest, str(envelope.in_reply_to)))
+        messages.append(message)
+        if envelope.msg_id is not None:  # an id that is used again proves nothing
+            id = message.src, str(envelope.msg_id)
             requests[id] = None if id in requests else message
     return messages if FORMS.keys() <= types else []  # else the answers are not written yet
 
 
-def _parsed(sent: Sent) -> Message:
-    body = sent.content
-    message = Message(sent, body, "" if body.get("pre") else sent.type)
-    if sent.type in FORMS:
-        _verify(sent, body)
-        message.term = body["term"]
-    elif any("term" in name.lower() for name in body) and "snapshot" not in sent.type:
-        raise Foreign(f"the tutorial has no message {sent.type}")
-    if sent.type == "append_entries":
-        body["entries"] = body["entries"] or []  # in Go, it may be null
-        terms = enumerate(map(_term_of, body["entries"]), body["prev_log_index"] + 1)
-        message.log = {body["prev_log_index"]: body["prev_log_term"]}
-        message.log |= {index: term for index, term in terms if type(term) is int}
-    return message
+def _parse(envelope: Sent) -> Message:
+    body = envelope.content
+    if envelope.type in FORMS:
+        _verify(envelope, body)
+        if not body.get("pre"):
+            return CLASSES[envelope.type](envelope, body, body["term"])
+    elif any("term" in name.lower() for name in body) and "snapshot" not in envelope.type:
+        raise Foreign(f"the tutorial has no message {envelope.type}")
+    return Message(envelope, body)
 
 
-def _verify(sent: Sent, body: Body) -> None:
+def _verify(envelope: Sent, body: Body) -> None:
     """Raises Foreign if a message of one of the tutorial's types has another form."""
-    fields, forms = body.keys() - HEAD, FORMS[sent.type]
-    if fields not in forms and not fields > forms[0] == {"success"}:
-        if missing := forms[0] - fields:
-            raise Foreign(f"{sent.type} lacks the tutorial's field {min(missing)}")
-        raise Foreign(f"the tutorial's {sent.type} has no field {min(fields - forms[0])}")
+    kind, fields = envelope.type, body.keys() - COMMON_FIELDS
+    if fields not in FORMS[kind]:
+        if missing := FORMS[kind][0] - fields:
+            raise Foreign(f"{kind} lacks the tutorial's field {min(missing)}")
+        if kind != "append_entries_res":
+            raise Foreign(f"the tutorial's {kind} has no field {min(fields - FORMS[kind][0])}")
     for name in ["term", *(name for name in fields if name.startswith(("last_", "prev_")))]:
         if type(body.get(name)) is not int:
-            raise Foreign(f"the {name} of {sent.type} is no integer")
-    if sent.type == "append_entries" and not isinstance(body["entries"], list | None):
+            raise Foreign(f"the {name} of {kind} is no integer")
+    if kind == "append_entries" and not isinstance(body["entries"], list | None):
         raise Foreign("the entries of append_entries are no list")
-    if body.get("candidate_id", body.get("leader_id", sent.src)) != sent.src:
-        raise Foreign(f"{sent.type} names another node than its sender")
+    if body.get("candidate_id", body.get("leader_id", envelope.src)) != envelope.src:
+        raise Foreign(f"{kind} names another node than its sender")
 
 
 def _term_of(entry: Any) -> Any:
@@ -123,7 +206,7 @@ def _term_of(entry: Any) -> Any:
     return entry.get("term") if isinstance(entry, dict) else None
 
 
-def breach(rule: str, text: str, remedy: str, *proof: Sent) -> Finding:
-    """Says that these messages break a rule. It is named as `make why` names its page, if any."""
-    last, ids = proof[-1], tuple(sent.id for sent in proof)
-    return Finding(text, remedy, node=last.src, time=last.sent, messages=ids, topic=rule)
+def breach(rule: str, text: str, remedy: str, *proof: Message) -> Finding:
+    """Says that these messages break a rule. `rule` is the name of its page in `make why`."""
+    last, ids = proof[-1], tuple(message.envelope.id for message in proof)
+    return Finding(text, remedy, node=last.src, time=last.time, messages=ids, topic=rule)
