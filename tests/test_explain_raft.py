@@ -211,6 +211,10 @@ FINE = {
     "an answer may have the node's own term": [
         ask("n1", 1), ask("n0", 2), vote("n2", "n1", 2, in_reply_to=0), vote("n2", "n0", 2),
     ],
+    "a vote need not name its request, and may come after news of a later term": [
+        ask("n1", 1), ask("n0", 2), ("n0", "n1", WRITE), vote("n2", "n1", 1, in_reply_to=None),
+        append("n1", 1),
+    ],
     "a later leader may take entries out of a log": [
         vote("n0", "n1", 1), *BEGIN, ask("n3", 2), vote("n4", "n3", 2), vote("n0", "n3", 2),
         append("n3", 2), ask("n3", 3), vote("n2", "n3", 3),
@@ -240,8 +244,19 @@ FINE = {
     "a follower may say why it refuses": [
         *BEGIN, append("n1", 1, (1, 2), (1,)), ack("n2", "n1", 1, success=False, why="busy"),
     ],
-    "a follower may answer each heartbeat alike": [
+    "a follower may answer each heartbeat with false": [
         *BEGIN, append("n1", 1, (1, 2)), ack("n2", "n1", 1, success=False),
+    ],
+    "a follower may answer each heartbeat with true": [
+        *BEGIN[:2], append("n1", 1, (1, 2)), ack("n2", "n1", 1), *REFUSED,
+    ],
+    "an answer may name a request of another kind, or to another node": [
+        ask("n1", 1, dest="n0"), vote("n0", "n1", 1), ack("n0", "n1", 1),
+        append("n1", 1, dest="n0"), ack("n2", "n1", 1, in_reply_to=3), ask("n2", 2, dest="n0"),
+    ],
+    "a node may say at once that it has got a write": [
+        *BEGIN, ("n2", "n0", {"type": "forward", "msg_id": 7, "op": WRITE}),
+        ("n0", "n2", {"type": "forward_ok", "in_reply_to": 7}), READING, READ_OK,
     ],
     "some nodes may have no vote": [
         ask("n4", 1, dest="n1"), vote("n1", "n4", 1), CLIENT, ask("n1", 2), vote("n2", "n1", 2),
@@ -291,11 +306,19 @@ def test_a_right_raft_is_not_accused(rule: str) -> None:
     assert accusation(*FINE[rule]) == ""
 
 
-@pytest.mark.parametrize(("requests", "is_noted"), [(12, True), (3, False)])
+SNAPSHOT: list[Message] = [
+    ("n0", "n1", {"type": "install_snapshot"}), ("n1", "n0", {"type": "install_snapshot_res"}),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("meanwhile", "is_noted"),
+    [([READING] * 12, True), ([READING] * 3, False), (SNAPSHOT * 12, False)],
+)
 def test_a_node_that_gets_messages_and_does_not_campaign_is_noted(
-    requests: int, is_noted: bool, monkeypatch: pytest.MonkeyPatch
+    meanwhile: list[Message], is_noted: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The requests of clients have reset its timer."""
     monkeypatch.setattr(progress, "MAX_ELECTION_TIMEOUT", 5)  # a message takes 2 ns here
-    notes = broken_rules(recorded(ask("n1", 1), *[READING] * requests, ask("n1", 2)))
+    notes = broken_rules(recorded(ask("n1", 1), *meanwhile, ask("n1", 2)))
     assert any("n1 neither answered a leader " in note.text for note in notes) == is_noted

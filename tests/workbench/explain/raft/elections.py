@@ -18,12 +18,14 @@ class Elections:
         self.voters = set[str]()  # the nodes that have campaigned; others may be learners
         self.campaigns: dict[tuple[int, str], RequestVote] = {}  # by term and candidate: the first
         self.first_appends: dict[int, AppendEntries] = {}  # by term; the sender is its leader
+        self._campaign_terms: dict[str, int] = {}  # by candidate: the latest one
         self._votes: dict[tuple[int, str], tuple[str, Message]] = {}  # by term and voter: for whom
         self._backers = defaultdict[tuple[int, str], set[str]](set)  # by term and candidate
 
     def send(self, message: Message) -> Iterator[Finding]:
         if isinstance(message, RequestVote):
             self.campaigns.setdefault((message.term, message.src), message)
+            self._campaign_terms[message.src] = message.term
             self.voters.add(message.src)
         elif isinstance(message, VoteResult) and self.campaign_backed_by(message):
             yield from self._check_vote(message, message.dest)
@@ -31,10 +33,12 @@ class Elections:
             yield from self._check_leader(message)
 
     def receive(self, message: Message) -> None:
+        """A vote that names no request may count in its own term, or in the latest campaign."""
         if isinstance(message, VoteResult) and message.granted:
             request, candidate = message.request, message.dest
-            term = request.term if request else self._knowledge.terms[candidate]
-            self._backers[term, candidate].add(message.src)
+            latest_term = self._campaign_terms.get(candidate, message.term)
+            for term in [request.term] if request else [message.term, latest_term]:
+                self._backers[term, candidate].add(message.src)
 
     def campaign_backed_by(self, vote: VoteResult) -> RequestVote | None:
         """Returns the campaign that gets this vote; None if it is refused, or if that is unsure.

@@ -46,7 +46,7 @@ class FollowerLogs:
     ) -> None:
         self._knowledge, self._elections, self._origin = knowledge, elections, origin
         self._index_shift = _index_shift(messages)
-        self._accepts_heartbeats = _accepts_heartbeats(messages)
+        self._checks_heartbeats = _checks_heartbeats(messages)
         self._ends: dict[str, LogEnd] = {}  # by node
         self._continued: dict[AppendEntries, LogEnd | None] = {}  # the end that an append fits
 
@@ -56,11 +56,12 @@ class FollowerLogs:
         elif isinstance(message, VoteResult):
             if campaign := self._elections.campaign_backed_by(message):
                 yield from self._check_vote(message, campaign)
-        elif isinstance(message, AppendResult) and message.append:
-            if message.success is True:
-                self._acknowledge(message, message.append)
-            elif message.success is False:
-                yield from self._check_refusal(message, message.append)
+        elif isinstance(message, AppendResult) and (append := message.append):
+            tells_of_log = append.entries or self._checks_heartbeats
+            if tells_of_log and message.success is True:
+                self._acknowledge(message, append)
+            elif tells_of_log and message.success is False:
+                yield from self._check_refusal(message, append)
 
     def receive(self, message: Message) -> None:
         if message.is_snapshot:
@@ -132,7 +133,6 @@ class FollowerLogs:
             refusal.has_excuse
             or self._knowledge.has_restarted(end.proof, refusal)
             or len(append.envelope.received) > 1
-            or not (append.entries or self._accepts_heartbeats)
         )
         if may_have_other_reason:
             return
@@ -144,10 +144,11 @@ class FollowerLogs:
         yield breach(rule, text, KEEP_ENTRIES, *proof, append, refusal)
 
 
-def _accepts_heartbeats(messages: Sequence[Message]) -> bool:
-    """Returns whether a heartbeat was ever acknowledged. Some Rafts answer false to all of them."""
-    acks = (ack for ack in messages if isinstance(ack, AppendResult) and ack.success)
-    return any(isinstance(ack.request, AppendEntries) and not ack.request.entries for ack in acks)
+def _checks_heartbeats(messages: Sequence[Message]) -> bool:
+    """Returns whether heartbeats were both accepted and refused. Some Rafts answer all alike."""
+    results = (result for result in messages if isinstance(result, AppendResult))
+    of_heartbeats = (result for result in results if result.append and not result.append.entries)
+    return {bool(result.success) for result in of_heartbeats} == {True, False}
 
 
 def _index_shift(messages: Sequence[Message]) -> float:

@@ -84,8 +84,8 @@ def _check_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
         elif isinstance(message, AppendResult) and message.success and message.envelope.received:
             acks[message.src] = message
         elif isinstance(message, RequestVote) and (ack := acks.pop(message.src, None)):
-            append = ack.request
-            if append and append is latest[ack.dest, ack.src] and message.term == ack.term + 1:
+            append, is_next_term = ack.request, message.term == ack.term + 1
+            if append and append is latest.get((ack.dest, ack.src)) and is_next_term:
                 yield from _check_silence(append, message, append_times[ack.term, ack.dest])
 
 
@@ -115,7 +115,8 @@ def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
     voters = {message.src for message in messages if isinstance(message, RequestVote)}
     times = {voter: [record.facts.start] for voter in voters}  # when each took part
     for message in messages:
-        if message.src in voters and message.envelope.type.startswith(RPCS):
+        takes_part = message.is_snapshot or message.envelope.type.startswith(RPCS)
+        if takes_part and message.src in voters:
             times[message.src].append(message.time)
     waits = [(end - start, end, voter) for voter in voters for start, end in pairwise(times[voter])]
     wait, end, voter = max(waits, default=(0, 0, ""))

@@ -27,6 +27,7 @@ FORMS = {
     ),
     "append_entries_res": ({"success"},),  # and any others, such as match_index
 }  # fmt: skip
+SUCCESSES = "read_ok", "write_ok", "cas_ok", "txn_ok"
 UNKNOWN_INDEX = -math.inf
 WRITE = re.compile('"(write|cas|w|append)"')  # in the body of a request that may change data
 
@@ -78,9 +79,13 @@ class Message:
 
     @property
     def fulfils(self) -> Message | None:
-        """The request of which this message says that it is done, as write_ok does of a write."""
-        request = self.request
-        return request if request and self.envelope.type == f"{request.envelope.type}_ok" else None
+        """The operation of which this message says that it is done, as write_ok does of a write.
+
+        Other replies, such as forward_ok, may only say that a request has arrived.
+        """
+        request, kind = self.request, self.envelope.type
+        is_done = request and kind in SUCCESSES and kind == f"{request.envelope.type}_ok"
+        return request if is_done else None
 
 
 class RequestVote(Message):
