@@ -30,7 +30,7 @@ from workbench.explain.contradiction import sentence
 from workbench.explain.failures import failures_in_logs
 from workbench.files.history import clients
 from workbench.run import command_line
-from workbench.run.arguments import CRASHED, Parser, count, number
+from workbench.run.arguments import CRASH_STATUS, Parser, count, number
 from workbench.run.console import RED, Console
 from workbench.run.options import Options
 from workbench.run.record import Record
@@ -202,7 +202,7 @@ def main(argv: list[str]) -> int:
         console.print(f"Stopped by {interrupt}")
         stopped = 130
     except EOFError:  # the workers have told why
-        stopped = CRASHED
+        stopped = CRASH_STATUS
     aside.end()
     console.progress("")
     console.print(progress())

@@ -17,7 +17,7 @@ from workbench.files.edn import Keyword
 from workbench.files.history import Op, to_edn
 from workbench.files.journal import Sent
 from workbench.judge.verdict import Verdict, reason, warning
-from workbench.run.record import FACTS
+from workbench.run.record import FACTS_FILE
 from workbench.run.results import judge_run
 
 SECOND = 1_000_000_000
@@ -198,7 +198,7 @@ def test_the_page_explains_a_stored_run_and_draws_the_messages_that_are_named(
     report = Page(record.folder)
     assert "n0 sent itself a reply; its" in report.text and "n0 to n0, sent at" in report.text
     assert all(text in report.text for text in findings(record))
-    (record.folder / FACTS).unlink()
+    (record.folder / FACTS_FILE).unlink()
     page.write(record.folder)
     assert "n0 replied" not in Page(record.folder).text
 

@@ -16,7 +16,7 @@ from terminal import ROOT
 from workbench.clock import SECOND
 from workbench.files.edn import Keyword
 from workbench.files.history import Op
-from workbench.run.nemesis import FAULTS, HEALED, TARGETS, Nemesis, grudge, target_size
+from workbench.run.nemesis import FAULTS, HEALED, KILL_TARGETS, Nemesis, grudge, target_size
 from workbench.run.record import Record
 
 SIDES = {  # nodes on the smaller side, of 1 to 9 nodes
@@ -60,9 +60,9 @@ def test_the_bench_has_partitions_of_one_direction_and_of_one_link_too() -> None
 
 
 def test_a_target_is_as_large_as_jepsens() -> None:
-    assert [target_size(target, 1) for target in TARGETS] == [1, 0, 1, 1]
-    assert [target_size(target, 4) for target in TARGETS] == [1, 2, 3, 4]
-    assert [target_size(target, 5) for target in TARGETS] == [1, 2, 3, 5]
+    assert [target_size(target, 1) for target in KILL_TARGETS] == [1, 0, 1, 1]
+    assert [target_size(target, 4) for target in KILL_TARGETS] == [1, 2, 3, 4]
+    assert [target_size(target, 5) for target in KILL_TARGETS] == [1, 2, 3, 5]
 
 
 def faults(run: Record) -> list[Op]:

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 from workbench import clock
 from workbench.files.journal import Message
-from workbench.run.network import LATER, Network, draw_latency
+from workbench.run.network import MAX_DUPLICATE_DELAY_SECONDS, Network, draw_latency
 
 Arrivals = list[tuple[float, str]]
 
@@ -47,7 +47,7 @@ def arrivals(net: Network, *events: tuple[float, str]) -> Arrivals:
             net.start(server, receive)
         for moment, event in events:
             asyncio.get_running_loop().call_at(moment / 1000, partial(happen, event))
-        await asyncio.sleep(events[-1][0] / 1000 + LATER + 10)
+        await asyncio.sleep(events[-1][0] / 1000 + MAX_DUPLICATE_DELAY_SECONDS + 10)
 
     async def run() -> None:
         await clock.Tasks().run(main())

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 from workbench.run import command_line, options
-from workbench.run.nemesis import JEPSEN_KINDS, TARGETS
+from workbench.run.nemesis import JEPSEN_KINDS, KILL_TARGETS
 from workbench.run.options import Options
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -24,7 +24,7 @@ def test_the_defaults_are_maelstroms() -> None:
     assert (given.workload, given.time_limit, given.rate) == ("lin-kv", 60, 5)
     assert (given.latency, given.latency_dist, given.topology) == (0, "constant", "grid")
     assert (given.nemesis, given.nemesis_interval) == ((), 10)
-    assert (given.partition_kinds, given.kill_targets) == (tuple(JEPSEN_KINDS), tuple(TARGETS))
+    assert (given.partition_kinds, given.kill_targets) == (tuple(JEPSEN_KINDS), tuple(KILL_TARGETS))
     assert (given.availability, given.test_count, given.args) == (None, 1, ())
     assert not (given.log_stderr or given.log_net_send or given.log_net_recv or given.simulate)
     assert given.node_ids == ["n1", "n2", "n3", "n4", "n5"]

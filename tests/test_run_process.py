@@ -17,7 +17,7 @@ from workbench.clock import SECOND
 from workbench.run.command_line import parse
 from workbench.run.nodes import cluster, process
 from workbench.run.nodes.advice import ended
-from workbench.run.nodes.cluster import LATE
+from workbench.run.nodes.cluster import MAX_START_DELAY_SECONDS
 from workbench.run.record import Pipes, Record
 from workbench.run.test import Run
 
@@ -125,7 +125,7 @@ def run(folder: Path, words: list[str], more: str = "") -> Record:
 def test_a_node_that_ends_or_never_ends_its_line_ends_the_run(
     serve: str, crash: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(process, "LONGEST", 100_000)
+    monkeypatch.setattr(process, "MAX_LINE_BYTES", 100_000)
     record = run(tmp_path, node(tmp_path, serve=serve))
     assert "\n".join([record.facts.crash, *findings(record)]).startswith(crash)
 
@@ -170,7 +170,7 @@ def test_a_request_to_a_node_that_has_closed_its_stdout_is_explained(tmp_path: P
 def test_a_node_without_an_answer_to_its_init_is_explained(
     answer: str, cause: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster, "INIT_TIMEOUT", 2.0)
+    monkeypatch.setattr(cluster, "INIT_TIMEOUT_SECONDS", 2.0)
     words = node(tmp_path, f"{answer}; threading.Event().wait()")
     assert cause in findings(run(tmp_path, words))[0]
 
@@ -212,7 +212,7 @@ def test_the_first_node_starts_last_and_messages_to_it_wait(tmp_path: Path) -> N
         record = simulate(tmp_path, program, f"-w echo --node-count 3 --rate 0 --seed {seed}")
         assert not problems(record)
         sent = {m.dest: m.sent for m in record.messages if m.type == "init"}
-        assert sent["n1"] == sent["n2"] < sent["n0"] <= LATE * SECOND
+        assert sent["n1"] == sent["n2"] < sent["n0"] <= MAX_START_DELAY_SECONDS * SECOND
         hellos = [m for m in record.messages if m.type == "hello"]
         assert len(hellos) == 3 and all(message.received for message in hellos)
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from simulated import findings, simulate
 from workbench.judge.verdict import get
-from workbench.run.services import STATES, SeqKV, Service, Services
+from workbench.run.services import SEQ_KV_STATES, SeqKV, Service, Services
 
 MISSING = {"type": "error", "code": 20, "text": "key does not exist"}
 STORES = ("lin-kv", "seq-kv", "lww-kv")
@@ -65,14 +65,14 @@ def test_lin_kv_shows_everybody_the_newest_value() -> None:
 
 def test_seq_kv_shows_others_old_states_but_never_older_ones_than_before() -> None:
     store = service("seq-kv")
-    for number in range(STATES - 1):
+    for number in range(SEQ_KV_STATES - 1):
         ask(store, "write", value=number)
         assert ask(store, "read") == number
     firsts = [ask(store, "read", f"reader {number}") for number in range(300)]
     assert [first for first in firsts if first == MISSING]
-    assert {first for first in firsts if first != MISSING} == {*range(STATES - 1)}
+    assert {first for first in firsts if first != MISSING} == {*range(SEQ_KV_STATES - 1)}
     ask(store, "write", "n1", key="another", value=1)  # its sender has reached the newest state
-    assert ask(store, "read", "n1") == STATES - 2
+    assert ask(store, "read", "n1") == SEQ_KV_STATES - 2
 
 
 def test_a_slow_seq_kv_reads_the_oldest_state_that_the_sender_may_see() -> None:

@@ -185,7 +185,7 @@ ENDLESS = {
 def test_what_has_no_end_ends_the_run(
     program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(simulation, "LONGEST", 1.0)  # more than a busy machine needs for a turn
+    monkeypatch.setattr(simulation, "MAX_TURN_SECONDS", 1.0)  # enough even on a busy machine
     assert ENDLESS[program] in simulate(tmp_path, program, "-w echo --time-limit 3").facts.crash
 
 

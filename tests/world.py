@@ -25,7 +25,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from workbench.run.nodes.program import THREADS, StandIns
+from workbench.run.nodes.program import THREAD_STAND_INS, StandIns
 from workbench.run.nodes.virtual_node import VirtualNode
 from workbench.run.services import Services, reply_of
 
@@ -128,7 +128,7 @@ class World:
                 super().__init__(world, life)
                 instances.append(self)
 
-        with StandIns([str(program), *args], (node_module, "Node", ProgramNode), *THREADS):
+        with StandIns([str(program), *args], (node_module, "Node", ProgramNode), *THREAD_STAND_INS):
             names = runpy.run_path(str(program), run_name="__main__")
         if names.get("time") is time:
             why = "only node.now() knows the test's time"

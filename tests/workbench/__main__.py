@@ -19,11 +19,11 @@ from .files.finding import Finding
 from .files.history import shorten
 from .judge.verdict import VERDICTS, Verdict
 from .run import command_line
-from .run.arguments import CRASHED
+from .run.arguments import CRASH_STATUS
 from .run.console import GREEN, RED, YELLOW, Console
 from .run.options import Options, numbered
 from .run.record import Record
-from .run.results import ABORTED
+from .run.results import ABORTED_PREFIX
 from .run.test import Run
 from .search import Search
 from .search.attempt import SmallRun
@@ -76,8 +76,8 @@ def run(options: Options) -> int:
     is_valid = verdict.valid and not (best and options.strict)
     status, colour, last_line = LAST_LINES[is_valid]
     if crash := record.facts.crash:
-        status, colour = CRASHED, RED
-        last_line = f"{ABORTED}{crash.splitlines()[0].partition(';')[0]}"
+        status, colour = CRASH_STATUS, RED
+        last_line = f"{ABORTED_PREFIX}{crash.splitlines()[0].partition(';')[0]}"
     elif record.facts.cut_short and is_valid is None:
         last_line = "The test was cut short."
     here = f"The results are in {record.folder.relative_to(Path.cwd())}"
@@ -165,7 +165,7 @@ def fail(why: str) -> int:
     """Prints in one line why there is no verdict; returns the exit status."""
     with contextlib.suppress(OSError):
         print(f"maelstrom: {why}", file=sys.stderr)
-    return CRASHED
+    return CRASH_STATUS
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ from .judge.register import BUDGET, MISMATCHED, NOTHING, Assumptions
 from .judge.verdict import UNKNOWN, VALID, VERDICTS, Verdict, get, invalid_parts, merge, reason
 from .run.arguments import Parser, count, models
 from .run.console import Console
-from .run.workloads import DEFAULT, WORKLOADS, fitting, judge_history
+from .run.workloads import DEFAULT_WORKLOAD, WORKLOADS, fitting, judge_history
 from .run.workloads.workload import Settings
 
 VALUES_TRIED = 5  # first values of a register that are tried for an invalid history
@@ -60,7 +60,7 @@ and g-set), the error types that make a history invalid (kafka), and the anomaly
 class CheckOptions:
     """The options of `check`. Each has a default that depends on the history."""
 
-    workload: str = ""  # "" for the one that the folder names, or else DEFAULT
+    workload: str = ""  # "" for the one that the folder names, or else DEFAULT_WORKLOAD
     failed_cas: str = ""  # "" for the meaning that is usual in the history's form
     initial: Any = None  # a register's first value; None for an absent key
     budget: int = BUDGET  # configurations for each key of lin-kv
@@ -149,7 +149,7 @@ def judge_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[J
 
 def _judgement(recorded: Recorded, name: str, settings: Settings, cut_short: bool) -> Judgement:
     ops = recorded.ops()
-    if not name and DEFAULT not in (names := fitting(ops)):
+    if not name and DEFAULT_WORKLOAD not in (names := fitting(ops)):
         if not names:
             known_kinds = [op.f for op in clients(ops) if fitting([op])]
             unknown_kinds = {op.f: None for op in clients(ops) if op.f not in known_kinds}
@@ -160,7 +160,7 @@ def _judgement(recorded: Recorded, name: str, settings: Settings, cut_short: boo
         if len(names) != 1:
             raise HistoryError(f"name its workload: -w {' or '.join(names)}")
         (name,) = names
-    name = name or DEFAULT
+    name = name or DEFAULT_WORKLOAD
     if name not in WORKLOADS:
         raise HistoryError(f"there is no checker for the workload {name}")
     count = len(operations(clients(ops)))

@@ -12,7 +12,7 @@ from ..files.history import clients, shorten
 from ..files.journal import SHOWN
 from ..judge.verdict import get
 from ..run.record import Record
-from ..run.services import TYPES
+from ..run.services import SERVICE_TYPES
 from .reasons import TIMED_OUT
 
 MSG_ID = re.compile(r', "msg_id": \d+|"msg_id": \d+, ')
@@ -29,9 +29,9 @@ def no_talk(record: Record) -> Iterator[Finding]:
     """The nodes must share the clients' data, but talk neither directly nor through a service."""
     links = {(message.src, message.dest) for message in record.between_servers
              if message.src != message.dest}  # fmt: skip
-    users_by_service = Counter(dest for _, dest in links if dest in TYPES)
+    users_by_service = Counter(dest for _, dest in links if dest in SERVICE_TYPES)
     shares_service = any(users > 1 for users in users_by_service.values())
-    has_direct_link = any(dest not in TYPES and src not in TYPES for src, dest in links)
+    has_direct_link = any(SERVICE_TYPES.keys().isdisjoint(link) for link in links)
     if record.facts.early or has_direct_link or shares_service:
         return
     nodes = record.options.node_ids

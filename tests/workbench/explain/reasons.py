@@ -13,12 +13,12 @@ from ..files.finding import Finding
 from ..files.history import Op, clients
 from ..files.journal import Body, shown
 from ..judge.verdict import Results, get, invalid_parts
-from ..run.client import ERRORS, INDETERMINATE, MALFORMED, NET_TIMEOUT
+from ..run.client import ERRORS, INDETERMINATE_PREFIX, MALFORMED, NET_TIMEOUT
 from ..run.record import Record
-from ..run.results import ABORTED
-from ..run.workloads import UNJUDGED, wanted
+from ..run.results import ABORTED_PREFIX
+from ..run.workloads import UNJUDGED_TOPIC, wanted
 
-TIMED_OUT = (NET_TIMEOUT, f"{INDETERMINATE}Client read timeout")
+TIMED_OUT = (NET_TIMEOUT, f"{INDETERMINATE_PREFIX}Client read timeout")
 MOST = 4  # reasons that are told
 MOST_ENDS = 3  # different errors in a sentence
 FIRST_CUSTOM_CODE = 1000  # the first code of errors that a program may define
@@ -37,7 +37,7 @@ def reasons(record: Record) -> Iterator[Finding]:
         violation = next(matches, Finding(facts.broken, time=facts.end))
         yield replace(violation, text=f"Broken rule: {facts.broken}", severity="reason")
     if facts.crash:
-        text = f"{ABORTED}{facts.crash}"
+        text = f"{ABORTED_PREFIX}{facts.crash}"
         yield Finding(text, severity="reason", node=facts.node, time=facts.end, topic="crash")
     if facts.cut_short:
         yield Finding(f"The run was {facts.cut_short}.", severity="reason")
@@ -46,7 +46,7 @@ def reasons(record: Record) -> Iterator[Finding]:
     if facts.broken or facts.crash:
         findings = [finding for finding in findings if finding.operations]
     if get(record.results, "stats", "valid?") is False:  # `never_ok` says it
-        findings = [finding for finding in findings if finding.topic != UNJUDGED]
+        findings = [finding for finding in findings if finding.topic != UNJUDGED_TOPIC]
     # Reasons come first, and among them those that name operations.
     findings.sort(key=lambda finding: (finding.severity != "reason", not finding.operations))
     for finding in findings[:MOST]:

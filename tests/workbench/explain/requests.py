@@ -13,7 +13,7 @@ from ..files.history import clients
 from ..files.journal import shown
 from ..run.client import renamed
 from ..run.record import Call, Record, Unanswered
-from ..run.services import TYPES
+from ..run.services import SERVICE_TYPES
 from ..run.workloads import wanted
 
 ANOTHER = re.compile("current value (.*) is not (.*)")  # the text of error 22
@@ -46,10 +46,10 @@ def before_init(record: Record) -> Iterator[Finding]:
 def unknown_to_a_service(record: Record) -> Iterator[Finding]:
     """A node sends a service a request that this service does not answer."""
     for request in record.messages:
-        if request.dest in TYPES and request.type not in TYPES[request.dest]:
+        if request.dest in SERVICE_TYPES and request.type not in SERVICE_TYPES[request.dest]:
             yield Finding(
                 f'{request.dest} does not answer a request of the type "{request.type}", which '
-                f"came from {request.src}: it knows {', '.join(TYPES[request.dest])}",
+                f"came from {request.src}: it knows {', '.join(SERVICE_TYPES[request.dest])}",
                 node=request.src, time=request.sent, messages=(request.id,),
                 topic=f"{request.dest} {request.type}",
             )  # fmt: skip
@@ -59,7 +59,7 @@ def other_type(record: Record) -> Iterator[Finding]:
     """A cas in a service expects "3", a string, where the value is the integer 3."""
     for call in record.calls.values():
         request, reply = call.request, call.reply
-        if request.dest in TYPES and reply and reply.type == "error":
+        if request.dest in SERVICE_TYPES and reply and reply.type == "error":
             match = ANOTHER.fullmatch(str(reply.content.get("text")))
             value, expected = match.groups() if match else ("", "")
             number = value.strip('"')

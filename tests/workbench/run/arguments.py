@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import TypeVar
 
 from . import schedule
-from .services import TYPES
+from .services import SERVICE_TYPES
 
-CRASHED = 255  # Maelstrom's exit status for a test that could not be run
-MOST = 10**10  # largest number of an option: 300 years in seconds
-LONG = 100  # characters of a wrong number in an error text
-NAME = re.compile(r"(?!c\d+$)[\w.-]+")  # of a node; clients are c0, c1, ...
+CRASH_STATUS = 255  # Maelstrom's exit status for a test that could not be run
+MAX_OPTION_VALUE = 10**10  # 300 years in seconds
+MAX_NUMBER_CHARS = 100  # an error text quotes no more of a wrong number
+NODE_NAME_PATTERN = re.compile(r"(?!c\d+$)[\w.-]+")  # clients are c0, c1, ...
 Number = TypeVar("Number", int, float)
 
 
@@ -37,10 +37,12 @@ class Parser(argparse.ArgumentParser):
         is_typo = message.startswith("unrecognized") and matches
         hint = f"; did you mean {', '.join(matches)}?" if is_typo else ""
         self.print_usage(sys.stderr)
-        self.exit(CRASHED, f"{self.prog}: error: {message}{hint}\n")
+        self.exit(CRASH_STATUS, f"{self.prog}: error: {message}{hint}\n")
 
 
-def number(kind: type[Number], text: str, least: float = 0, most: float = MOST) -> Number:
+def number(
+    kind: type[Number], text: str, least: float = 0, most: float = MAX_OPTION_VALUE
+) -> Number:
     """Converts a number from `least` to `most`."""
     try:
         if least <= (value := kind(text)) <= most:
@@ -49,7 +51,7 @@ def number(kind: type[Number], text: str, least: float = 0, most: float = MOST) 
         pass
     name = "whole number" if kind is int else "number"
     raise argparse.ArgumentTypeError(
-        f"must be a {name} from {least:g} to {most:,}, not {text[:LONG]!r}"
+        f"must be a {name} from {least:g} to {most:,}, not {text[:MAX_NUMBER_CHARS]!r}"
     )
 
 
@@ -90,11 +92,12 @@ def names(choices: Collection[str], text: str) -> tuple[str, ...]:
 def node_names(text: str) -> tuple[str, ...]:
     """Converts the comma-separated names of nodes."""
     node_ids = listed(text)
-    if misfits := [name for name in node_ids if not NAME.fullmatch(name) or name in TYPES]:
-        raise argparse.ArgumentTypeError(
-            f"a node cannot be named {misfits[0]!r}: take names such as n1, but not those of "
-            f"clients (c1) and services ({', '.join(TYPES)})"
-        )
+    for name in node_ids:
+        if not NODE_NAME_PATTERN.fullmatch(name) or name in SERVICE_TYPES:
+            raise argparse.ArgumentTypeError(
+                f"a node cannot be named {name!r}: take names such as n1, but not those of "
+                f"clients (c1) and services ({', '.join(SERVICE_TYPES)})"
+            )
     return node_ids
 
 

@@ -29,7 +29,7 @@ ERRORS: Mapping[int, tuple[str, bool]] = {
 }
 NET_TIMEOUT = Keyword("net-timeout")
 MALFORMED = Keyword("malformed-rpc-response")
-INDETERMINATE = "indeterminate: "  # start of the error of an operation whose client threw
+INDETERMINATE_PREFIX = "indeterminate: "  # begins the error if the client threw an exception
 
 
 class NoReply(Exception):
@@ -158,7 +158,7 @@ def completion(error: Exception, is_read: bool, catches_errors: bool) -> Complet
         case NoReply() if catches_errors:
             return Completion(unsure_type, NET_TIMEOUT)
         case NoReply():
-            return Completion("info", f"{INDETERMINATE}Client read timeout")
+            return Completion("info", f"{INDETERMINATE_PREFIX}Client read timeout")
         case Refused():
             reply, code = error.reply, error.reply.get("code")
             problem, name, is_definite = "", "unknown", False
@@ -184,4 +184,4 @@ def _thrown(code: Any, name: str, is_definite: bool, body: Body) -> str:
         "definite?": is_definite,
         "body": edn.keyed(body),
     }
-    return f"{INDETERMINATE}throw+: {edn.dumps(edn.keyed(exception))}"
+    return f"{INDETERMINATE_PREFIX}throw+: {edn.dumps(edn.keyed(exception))}"

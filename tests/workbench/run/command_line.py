@@ -11,16 +11,16 @@ from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 
-from .arguments import LONG, Parser, names_in, node_names, program
-from .nemesis import KINDS, ONLY_SIMULATED, TARGETS
-from .options import MOST_CLIENTS, NODES, Options, only_here, parser
+from .arguments import MAX_NUMBER_CHARS, Parser, names_in, node_names, program
+from .nemesis import KILL_TARGETS, PARTITION_KINDS, SIMULATION_FAULTS
+from .options import DEFAULT_NODES, MAX_CLIENTS, Options, only_here, parser
 from .workloads import WORKLOADS, description
 
-JAVA = {".java": "{path}", ".jar": "-jar {path}", ".class": "-cp {folder} {name}"}
+JAVA_ARGUMENTS = {".java": "{path}", ".jar": "-jar {path}", ".class": "-cp {folder} {name}"}
 # En dash, em dash and minus sign. Web pages and word processors put them in the place of hyphens.
 LONG_DASHES = "\u2013\u2014\u2212"
 NO_SSH = "the nodes run on this machine, without SSH"
-WITHOUT_EFFECT = {  # Jepsen's options that change nothing here, and why
+IGNORED_OPTIONS = {  # Jepsen's options that change nothing here, and why
     "--username USER": NO_SSH,
     "--password PASSWORD": NO_SSH,
     "--ssh-private-key FILE": NO_SSH,
@@ -80,10 +80,10 @@ def _parse_options(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]
     extras, others = jepsen().parse_known_args(others)
     if any(word.startswith("-") for word in others):
         p.error(f"unrecognized arguments: {' '.join(others)}")
-    nodes = () if args.nodes is NODES else args.nodes
-    args.nodes = tuple(dict.fromkeys([*extras.nodes_file, *nodes, *extras.node])) or NODES
+    nodes = () if args.nodes is DEFAULT_NODES else args.nodes
+    args.nodes = tuple(dict.fromkeys([*extras.nodes_file, *nodes, *extras.node])) or DEFAULT_NODES
     args.notes = [f"{name.split()[0]} has no effect: {why}"
-                  for name, why in WITHOUT_EFFECT.items() if getattr(extras, name)]  # fmt: skip
+                  for name, why in IGNORED_OPTIONS.items() if getattr(extras, name)]  # fmt: skip
     return args, others
 
 
@@ -111,8 +111,8 @@ def _binary(text: str) -> Path:
             words = " ".join(str(Path(word).resolve()) if Path(word).is_file() else word
                              for word in text.split())  # fmt: skip
             why += f"; it takes one file: write a script with the lines #!/bin/sh and exec {words}"
-    elif path.suffix in JAVA and not path.read_bytes().startswith(b"#!"):
-        start = JAVA[path.suffix].format(path=path, folder=path.parent, name=path.stem)
+    elif path.suffix in JAVA_ARGUMENTS and not path.read_bytes().startswith(b"#!"):
+        start = JAVA_ARGUMENTS[path.suffix].format(path=path, folder=path.parent, name=path.stem)
         why = f"takes a script: write one with the lines #!/bin/sh and exec java {start}"
     elif not os.access(path, os.X_OK):
         why = f"{text} is not executable: chmod +x {text}, or give the program that is compiled "
@@ -127,12 +127,12 @@ def _binary(text: str) -> Path:
 
 def _verify(args: argparse.Namespace) -> None:
     """Refuses options that need --simulate, and empty lists of what the nemesis may choose from."""
-    faults = [name for name in args.nemesis if name in ONLY_SIMULATED]
+    faults = [name for name in args.nemesis if name in SIMULATION_FAULTS]
     if faults and not args.simulate:
         parser().error(f"--nemesis {','.join(faults)} needs --simulate")
     if args.constants and not args.simulate:
         parser().error("--constants needs --simulate")
-    for name, choices in ("partition_kinds", KINDS), ("kill_targets", TARGETS):
+    for name, choices in ("partition_kinds", PARTITION_KINDS), ("kill_targets", KILL_TARGETS):
         if not getattr(args, name):
             parser().error(f"--{name.replace('_', '-')} needs at least one of {', '.join(choices)}")
 
@@ -155,11 +155,11 @@ def _concurrency(args: argparse.Namespace, node_count: int) -> int:
     per_node = WORKLOADS[args.workload].threads_per_node
     text = args.concurrency or f"{per_node}n"
     match = re.fullmatch(r"0*([1-9][0-9]*)(n?)", text)
-    clients = int(match[1][:LONG]) * (node_count if match[2] else 1) if match else 0
-    if not 1 <= clients <= MOST_CLIENTS:
+    clients = int(match[1][:MAX_NUMBER_CHARS]) * (node_count if match[2] else 1) if match else 0
+    if not 1 <= clients <= MAX_CLIENTS:
         parser().error(
             "argument --concurrency: must be a whole number, and may end in n (a number for each "
-            f"node), for example 10 or 4n, and make 1 to {MOST_CLIENTS:,} clients, not {text!r}"
+            f"node), for example 10 or 4n, and make 1 to {MAX_CLIENTS:,} clients, not {text!r}"
         )
     if per_node > 1 and clients % (per_node * node_count):
         parser().error(
@@ -176,7 +176,7 @@ def jepsen() -> Parser:
     p = Parser(prog=parser().prog, usage=parser().usage, add_help=False, allow_abbrev=False)
     p.add_argument("--nodes-file", type=names_in, default=())
     p.add_argument("-n", "--node", type=node_names, action="extend", default=[])
-    for words in WITHOUT_EFFECT:
+    for words in IGNORED_OPTIONS:
         name, *value = words.split()
         p.add_argument(name, dest=words, action="store" if value else "store_true")
     return p

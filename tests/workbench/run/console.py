@@ -14,9 +14,9 @@ from ..files.history import Op, paired, shorten, to_txt
 from ..files.life import leader
 from .record import Record
 
-RECENT = 20  # operations whose median latency is shown
+LATENCY_WINDOW_OPS = 20  # the progress line shows the median of this many latest latencies
 GREEN, RED, YELLOW = "\x1b[32m", "\x1b[31m", "\x1b[33m"
-LONG = 300  # characters of an operation that is printed
+MAX_OPERATION_CHARS = 300
 
 
 class Console:
@@ -46,7 +46,7 @@ class Console:
         """Prints an event of the history, as shown in Maelstrom's tutorial."""
         if not self._is_quiet:
             name = worker if isinstance(worker, str) else f"worker {worker}"
-            self.info(f"jepsen {name}", f"jepsen.util: {shorten(to_txt(op), LONG)}")
+            self.info(f"jepsen {name}", f"jepsen.util: {shorten(to_txt(op), MAX_OPERATION_CHARS)}")
 
     def print(self, text: str = "", colour: str = "", is_shown: bool = True) -> None:
         """Prints text above the progress line; the colour is used only on a terminal."""
@@ -103,7 +103,7 @@ class Progress:
         self._events_read = 0  # number of events that have been read
         self._invocations: dict[int | str, Op] = {}  # invocations of the operations in progress
         self._completions: Counter[str] = Counter()  # completed operations by type
-        self._latencies: deque[int] = deque(maxlen=RECENT)  # latencies in ns
+        self._latencies: deque[int] = deque(maxlen=LATENCY_WINDOW_OPS)  # latencies in ns
 
     def line(self, now: int, faults: str) -> str:
         """Returns the line; `now` is in ns since the start."""

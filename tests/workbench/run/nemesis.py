@@ -19,12 +19,12 @@ from ..files.edn import Keyword
 from .network import Grudge, Network
 
 JEPSEN_KINDS = ("one", "majority", "majorities-ring", "minority-third")
-KINDS = (*JEPSEN_KINDS, "one-way", "one-link")
-PERFECT_RING = 5  # largest cluster for which Jepsen builds an exact ring
-TARGETS = ("one", "minority", "majority", "all")
+PARTITION_KINDS = (*JEPSEN_KINDS, "one-way", "one-link")
+MAX_PERFECT_RING_NODES = 5  # Jepsen builds a stochastic ring for a larger cluster
+KILL_TARGETS = ("one", "minority", "majority", "all")
 HEALED = Keyword("network-healed")
 # Largest error of a clock's rate. A lease stays safe if two clocks differ by twice as much.
-DRIFT = 0.04
+MAX_CLOCK_DRIFT = 0.04
 
 
 class Nodes(Protocol):
@@ -149,7 +149,7 @@ async def clock(nemesis: Nemesis) -> AsyncIterator[None]:
     """Makes every clock too fast or too slow, often by the most that leases tolerate."""
     cluster, rng = nemesis.cluster, nemesis.random
     rates = {
-        node_id: 1 + DRIFT * rng.choice([-1, 1, round(rng.uniform(-1, 1), 2)])
+        node_id: 1 + MAX_CLOCK_DRIFT * rng.choice([-1, 1, round(rng.uniform(-1, 1), 2)])
         for node_id in cluster.node_ids
     }
     for node_id, rate in rates.items():
@@ -169,7 +169,7 @@ FAULTS: Mapping[str, Callable[[Nemesis], AbstractAsyncContextManager[None]]] = {
     "clock": clock,
     "kill": kill,
 }
-ONLY_SIMULATED = ("clock",)
+SIMULATION_FAULTS = ("clock",)
 
 
 def target_size(target: str, count: int) -> int:
@@ -181,7 +181,7 @@ def target_size(target: str, count: int) -> int:
 
 
 def grudge(kind: str, node_ids: Sequence[str], rng: random.Random) -> Grudge:
-    """Draws a partition of one of the KINDS. The first four follow jepsen.nemesis.combined.
+    """Draws a partition of this kind. The first four kinds follow jepsen.nemesis.combined.
 
     - `one`: one node against the rest.
     - `majority`: a random majority against the rest.
@@ -194,7 +194,7 @@ def grudge(kind: str, node_ids: Sequence[str], rng: random.Random) -> Grudge:
     nodes = rng.sample(node_ids, len(node_ids))
     count = len(nodes)
     if kind == "majorities-ring":
-        return ring(nodes) if count <= PERFECT_RING else stochastic_ring(nodes, rng)
+        return ring(nodes) if count <= MAX_PERFECT_RING_NODES else stochastic_ring(nodes, rng)
     if kind == "one-way":
         first, rest = nodes[0], nodes[1:]
         return rng.choice([{first: set(rest)}, {node: {first} for node in rest}])

@@ -27,9 +27,9 @@ Receive = Callable[[Message], object]  # returns False if the receiver is dead
 
 
 Grudge = Mapping[str, Collection[str]]  # maps each node to the nodes whose messages it drops
-FARTHEST = 3.0  # greatest factor of the latency between two servers
-LATER = 1.0  # longest delay of a message's copy, in seconds
-WAKES = 0.0001, 0.0005  # seconds until a simulated server gets what is due: least and greatest time
+MAX_LATENCY_FACTOR = 3.0  # between two servers, with --uneven
+MAX_DUPLICATE_DELAY_SECONDS = 1.0
+WAKE_DELAY_RANGE_SECONDS = 0.0001, 0.0005  # until an idle simulated server gets a due message
 
 
 def draw_latency(mean: float, dist: str, part: float) -> float:
@@ -133,7 +133,7 @@ class Network:
             is_faulty = src in self._inboxes and self.services.isdisjoint((src, dest))
             if is_faulty and self._draw(message) < self.chances.get("duplicate", 0):
                 copy = json.loads(json.dumps(message))  # a receiver may change its message
-                delay = LATER * self._draw(message)
+                delay = MAX_DUPLICATE_DELAY_SECONDS * self._draw(message)
                 asyncio.get_running_loop().call_later(delay, self._queue, copy)
             if is_faulty and self._draw(message) < self.chances.get("loss", 0):
                 self._watch("loss", message)
@@ -154,8 +154,10 @@ class Network:
 
     def _distance(self, message: Message) -> float:
         """Returns the factor of the latency between two servers, the same in both directions."""
+        if not self._is_uneven:
+            return 1.0
         ends = sorted((message["src"], message["dest"]))
-        return FARTHEST * chance(self._seed, "distance", *ends) if self._is_uneven else 1.0
+        return MAX_LATENCY_FACTOR * chance(self._seed, "distance", *ends)
 
     def _queue(self, message: Message) -> None:
         due = now()
@@ -170,7 +172,7 @@ class Network:
         """Begins the deliveries to a server that has had nothing to do."""
         loop = asyncio.get_running_loop()
         if self._is_simulated and inbox.queue:
-            least, most = WAKES
+            least, most = WAKE_DELAY_RANGE_SECONDS
             moment = least + (most - least) * self._draw(inbox.queue[0][2])
             inbox.delivery = loop.call_later(moment, self._deliver, inbox)
         else:

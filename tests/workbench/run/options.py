@@ -12,8 +12,8 @@ from typing import Any
 
 from . import arguments
 from .arguments import Parser, amount, count, models, names, node_names, number, probability
-from .nemesis import FAULTS, JEPSEN_KINDS, KINDS, ONLY_SIMULATED, TARGETS
-from .workloads import DEFAULT, WORKLOADS
+from .nemesis import FAULTS, JEPSEN_KINDS, KILL_TARGETS, PARTITION_KINDS, SIMULATION_FAULTS
+from .workloads import DEFAULT_WORKLOAD, WORKLOADS
 from .workloads.topology import TOPOLOGIES
 from .workloads.workload import Settings
 
@@ -33,10 +33,10 @@ The real Maelstrom has no options marked with *. In the arguments for the binary
 Set MAELSTROM_REPORT=no to skip report.html, messages.jsonl, facts.json and the search
 for a small run.
 """
-MOST_NODES = 250  # a node takes 4 open files, and a run can have 1,024
-NODES = ("n1", "n2", "n3", "n4", "n5")
-MOST_CLIENTS = 10_000
-FEW = 20  # operations that a run prints without --verbose
+MAX_NODES = 250  # a node takes 4 open files, and a run can have 1,024
+DEFAULT_NODES = ("n1", "n2", "n3", "n4", "n5")
+MAX_CLIENTS = 10_000
+MAX_PRINTED_OPS = 20  # a run with more operations prints them only with --verbose
 
 
 def option(*short: str, group: str = "", **keywords: Any) -> Any:
@@ -53,15 +53,15 @@ class Options(Settings):
 
     # fmt: off
     workload: str = option(
-        "-w", group="what everybody needs", choices=WORKLOADS, default=DEFAULT, metavar="WORKLOAD",
-        help=f"{', '.join(WORKLOADS)}; default: %(default)s")
+        "-w", group="what everybody needs", choices=WORKLOADS, default=DEFAULT_WORKLOAD,
+        metavar="WORKLOAD", help=f"{', '.join(WORKLOADS)}; default: %(default)s")
     bin: Path = option(  # noqa: RUF009 (a field)
         required=True, metavar="FILE", help="path of the binary that runs a node")
-    node_count: int = option(type=partial(count, most=MOST_NODES), metavar="N",
-        help=f"number of nodes, at most {MOST_NODES}, which are named n0, n1, ...")
-    nodes: tuple[str, ...] = option(type=node_names, default=NODES, metavar="NAMES",
+    node_count: int = option(type=partial(count, most=MAX_NODES), metavar="N",
+        help=f"number of nodes, at most {MAX_NODES}, which are named n0, n1, ...")
+    nodes: tuple[str, ...] = option(type=node_names, default=DEFAULT_NODES, metavar="NAMES",
         help="names of the nodes, comma-separated, if there is no --node-count; Jepsen's --node "
-        f"and --nodes-file name more; default: {','.join(NODES)}")
+        f"and --nodes-file name more; default: {','.join(DEFAULT_NODES)}")
     time_limit: float = option(type=amount, default=60, metavar="SECONDS",
         help="how long clients start operations; the last reads of broadcast, g-set, kafka and the "
         "counters come 10 to 20 s later; default: %(default)s")
@@ -69,10 +69,11 @@ class Options(Settings):
         help="operations a second of all clients together; default: %(default)s")
     concurrency: int = option(metavar="N",
         help="number of clients, for example 10, or 4n for 4 clients a node; default: "
-        f"1n; at most {MOST_CLIENTS:,}; lin-kv needs a multiple of 2n, and takes 2n by "
+        f"1n; at most {MAX_CLIENTS:,}; lin-kv needs a multiple of 2n, and takes 2n by "
         "default")
     verbose: bool = option("-v", action="store_true",
-        help=f"* print each operation, also in runs of more than {FEW}, and the map of results")
+        help=f"* print each operation, also in runs of more than {MAX_PRINTED_OPS}, and the "
+        "map of results")
     quiet: bool = option("-q", action="store_true",
         help="* print one line: the verdict, and the first reason for it")
 
@@ -82,7 +83,7 @@ class Options(Settings):
         help="default: %(default)s")
     nemesis: tuple[str, ...] = option(type=partial(names, FAULTS), default=(), metavar="FAULTS",
         help=f"faults, comma-separated: {', '.join(FAULTS)}; the real Maelstrom has no loss, "
-        f"duplicate and clock; {' and '.join(ONLY_SIMULATED)} needs --simulate; default: none")
+        f"duplicate and clock; {' and '.join(SIMULATION_FAULTS)} needs --simulate; default: none")
     nemesis_interval: float = option(
         type=partial(amount, least=0.001), default=10, metavar="SECONDS",
         help="average time between two steps of the nemesis; default: %(default)s")
@@ -142,11 +143,12 @@ class Options(Settings):
         help="* multiply the latency between two servers by a number from 0 to 3, another one for "
         "each two of them")
     partition_kinds: tuple[str, ...] = option(
-        type=partial(names, KINDS), default=JEPSEN_KINDS, metavar="KINDS",
-        help=f"* comma-separated: {', '.join(KINDS)}; default: the first four, as in Maelstrom")
+        type=partial(names, PARTITION_KINDS), default=JEPSEN_KINDS, metavar="KINDS",
+        help=f"* comma-separated: {', '.join(PARTITION_KINDS)}; default: the first four, as in "
+        "Maelstrom")
     kill_targets: tuple[str, ...] = option(
-        type=partial(names, TARGETS), default=TARGETS, metavar="TARGETS",
-        help=f"* number of nodes to kill at a time; comma-separated: {', '.join(TARGETS)}; "
+        type=partial(names, KILL_TARGETS), default=KILL_TARGETS, metavar="TARGETS",
+        help=f"* number of nodes to kill at a time; comma-separated: {', '.join(KILL_TARGETS)}; "
         "default: all four")
     independent_delivery: bool = option(action="store_true",
         help="* deliver messages independently, so that they overtake each other more often; the "
@@ -182,7 +184,8 @@ class Options(Settings):
 
     @property
     def shows_operations(self) -> bool:
-        return self.verbose or (not self.is_small and self.rate * self.time_limit <= FEW)
+        has_few_operations = self.rate * self.time_limit <= MAX_PRINTED_OPS
+        return self.verbose or (has_few_operations and not self.is_small)
 
 
 @cache

@@ -24,13 +24,13 @@ from ..judge.verdict import Results, get
 from .arguments import program
 from .options import Options, words
 from .schedule import Step
-from .services import TYPES
+from .services import SERVICE_TYPES
 from .workloads import WORKLOADS
 from .workloads.workload import Workload
 
-FACTS = "facts.json"
-LONG = 300  # characters of an excerpt
-FILES = ("history.edn", "history.txt", "results.edn")  # a run has one of them at least
+FACTS_FILE = "facts.json"
+MAX_EXCERPT_CHARS = 300
+RUN_FILES = ("history.edn", "history.txt", "results.edn")  # a run has at least one of these
 Value = TypeVar("Value")
 
 
@@ -47,7 +47,7 @@ class Pipes:
     def of(cls, deaf_since: int | None, rest: bytes, is_closed: bool) -> Pipes:
         """A line without its end does not count if it is the beginning of a message."""
         size = len(rest) if rest.count(b"{") <= rest.count(b"}") else 0
-        excerpt = shorten(rest.decode(errors="replace"), LONG) if size else ""
+        excerpt = shorten(rest.decode(errors="replace"), MAX_EXCERPT_CHARS) if size else ""
         return cls(deaf_since, size, excerpt, is_closed)
 
 
@@ -127,7 +127,7 @@ class Record:
     @classmethod
     def read(cls, folder: Path) -> Record:
         """Reads a run, as far as its files can be read. Raises OSError if it has none."""
-        if not any((folder / name).exists() for name in FILES):
+        if not any((folder / name).exists() for name in RUN_FILES):
             raise FileNotFoundError(2, "this is not the folder of a run, in store/", str(folder))
         faulty = dict[str, str]()
 
@@ -139,7 +139,7 @@ class Record:
                 return default
 
         nothing: Any = None
-        options, facts = part(FACTS, lambda: _facts(folder), (nothing, Facts()))
+        options, facts = part(FACTS_FILE, lambda: _facts(folder), (nothing, Facts()))
         path = folder / "results.edn"
         results = part(path.name, lambda: edn.loads(path.read_text("utf-8")), nothing)
         return cls(
@@ -157,7 +157,7 @@ class Record:
         if store.wants_report():
             form = {"options": {**vars(self.options), "assumptions": None}, **asdict(self.facts)}
             form["live"] = [*form["live"].values()]
-            texts[FACTS] = json.dumps(form, default=str)
+            texts[FACTS_FILE] = json.dumps(form, default=str)
             if self.journal:
                 texts[journal.NAME] = "".join(self.journal.to_jsonl())
         for name, text in texts.items():
@@ -194,7 +194,7 @@ class Record:
         return name in self._nodes
 
     def is_client(self, name: str) -> bool:
-        return name not in self._nodes and name not in TYPES
+        return name not in self._nodes and name not in SERVICE_TYPES
 
     @cached_property
     def _nodes(self) -> frozenset[str]:
@@ -228,7 +228,7 @@ class Record:
     @Index
     def between_servers(self) -> list[Sent]:
         """The messages of nodes to each other and to services, and the replies."""
-        servers = {*self.options.node_ids, *TYPES}
+        servers = {*self.options.node_ids, *SERVICE_TYPES}
         return [message for message in self.messages if servers >= {message.src, message.dest}]
 
     @Index
@@ -292,7 +292,7 @@ class Record:
 
 def _facts(folder: Path) -> tuple[Options, Facts]:
     """Reads facts.json. Raises OSError or ValueError if it is missing or faulty."""
-    form: dict[str, Any] = json.loads((folder / FACTS).read_text("utf-8"))
+    form: dict[str, Any] = json.loads((folder / FACTS_FILE).read_text("utf-8"))
     try:
         options = form.pop("options")
         del options["assumptions"]

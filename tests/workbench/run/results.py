@@ -15,7 +15,7 @@ from .client import NET_TIMEOUT
 from .record import Record
 from .workloads import judge_history
 
-ABORTED = "The test was aborted: "
+ABORTED_PREFIX = "The test was aborted: "
 
 
 def judge_run(record: Record) -> Verdict:
@@ -33,7 +33,9 @@ def judge_run(record: Record) -> Verdict:
         verdict = Verdict.of(None, {})
     if options.strict and verdict.warnings and not facts.broken:
         facts.broken = verdict.warnings[0]
-    problems = [text for text in (facts.broken, facts.crash and ABORTED + facts.crash) if text]
+    problems = [facts.broken] if facts.broken else []
+    if facts.crash:
+        problems.append(ABORTED_PREFIX + facts.crash)
     parts: Results = {
         Keyword("timeline"): {VALID: True},
         Keyword("exceptions"): {VALID: not problems}

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 from ..files import edn
 from ..files.edn import Keyword
 
-LATEST = 10_000  # seconds
-DIGITS = 4  # of a second that are kept: less than the time of a message
+MAX_START_SECONDS = 10_000
+TIME_DECIMALS = 4  # 0.1 ms, less than the time that a message takes
 
 
 class Step(NamedTuple):
@@ -29,7 +29,7 @@ class Step(NamedTuple):
 def text(steps: Iterable[Step]) -> str:
     """Writes operations as EDN."""
     return " ".join(
-        edn.dumps([round(step.time, DIGITS), step.client, Keyword(step.f), step.value])
+        edn.dumps([round(step.time, TIME_DECIMALS), step.client, Keyword(step.f), step.value])
         for step in steps
     )
 
@@ -40,7 +40,7 @@ def steps(text: str) -> list[Step]:
     for _, form in edn.numbered(text):
         match form:
             case [int() | float() as time, int() as client, Keyword(name=f), value] if (
-                0 <= time <= LATEST and client >= 0
+                0 <= time <= MAX_START_SECONDS and client >= 0
             ):
                 operations.append(Step(time, client, f, value))
             case _:

@@ -26,11 +26,11 @@ from ..files.journal import Body, Message
 from .network import Network
 
 Entries = Mapping[Hashable, Any]  # values by the `identity` of their keys
-KV = ("read", "write", "cas")
+KV_TYPES = ("read", "write", "cas")
 # The types of the requests that each service knows.
-TYPES = {"lin-kv": KV, "lin-tso": ("ts",), "lww-kv": KV, "seq-kv": KV}
-STATES = 32  # states that seq-kv keeps
-REPLICAS = 2  # of lww-kv; Maelstrom's doc/services.md says 5
+SERVICE_TYPES = {"lin-kv": KV_TYPES, "lin-tso": ("ts",), "lww-kv": KV_TYPES, "seq-kv": KV_TYPES}
+SEQ_KV_STATES = 32
+LWW_KV_REPLICAS = 2  # Maelstrom's doc/services.md says 5
 
 
 def decide(
@@ -92,7 +92,7 @@ class SeqKV:
 
     def __init__(self, rng: random.Random) -> None:
         self._rng, self.is_slow = rng, False
-        self._states = deque[Entries]([{}], maxlen=STATES)  # the newest is the last
+        self._states = deque[Entries]([{}], maxlen=SEQ_KV_STATES)  # the newest is the last
         self._newest = 0  # number of the newest state
         self._reached: dict[str, int] = {}  # number of a state, by sender; 0 if unset
 
@@ -100,7 +100,7 @@ class SeqKV:
         number = self._reached.get(src, 0)
         if not (self.is_slow and body["type"] == "read"):
             number = self._rng.randint(number, self._newest)
-        back = (self._newest - number) % STATES
+        back = (self._newest - number) % SEQ_KV_STATES
         reply, changes = decide(self._states[-1 - back], body)
         if changes:
             newest = self._states[-1]
@@ -122,7 +122,7 @@ class LwwKV:
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
-        self._replicas: list[dict[Hashable, Any]] = [{} for _ in range(REPLICAS)]
+        self._replicas: list[dict[Hashable, Any]] = [{} for _ in range(LWW_KV_REPLICAS)]
 
     def handle(self, src: str, body: Body) -> Body:
         replica = self._rng.choice(self._replicas)
@@ -164,7 +164,7 @@ class Services(dict[str, Service]):
 def reply_of(name: str, service: Service, message: Message) -> Message | None:
     """Returns the service's reply to a message. As in Maelstrom, an unknown type gets none."""
     src, body = message["src"], message["body"]
-    if body.get("type") not in TYPES[name]:
+    if body.get("type") not in SERVICE_TYPES[name]:
         return None
     reply = {**service.handle(src, body), "in_reply_to": body.get("msg_id")}
     return {"src": name, "dest": src, "body": reply}

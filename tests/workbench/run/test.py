@@ -30,15 +30,15 @@ from .network import Network, draw_latency
 from .nodes import advice
 from .nodes.advice import Advice
 from .nodes.cluster import Cluster
-from .nodes.program import SIMULATED, replaced
+from .nodes.program import RUN_STAND_INS, replaced
 from .record import Record, Unanswered
 from .schedule import Step
 from .services import Services, connect
 from .workloads.workload import Extras, Next, Worker
 
-MOST_UNANSWERED = 200  # requests whose circumstances are recorded
-TOGETHER = 0.5  # seconds of slots whose operations may start together
-CATCH_UP = 0.1  # seconds; after a longer delay, operations that were due are skipped
+MAX_RECORDED_TIMEOUTS = 200
+MAX_BURST_SECONDS = 0.5  # the operations of this much time may start together
+MAX_LAG_SECONDS = 0.1  # operations that are overdue by more are skipped
 
 
 class Run:
@@ -68,7 +68,7 @@ class Run:
         facts = self.record.facts
         try:
             is_simulated = self.options.simulate
-            with interruptible(), replaced(*SIMULATED) if is_simulated else nullcontext():
+            with interruptible(), replaced(*RUN_STAND_INS) if is_simulated else nullcontext():
                 clock.run(self._main(), is_simulated)
         except Interrupted as signal:
             when = f"after {facts.end / SECOND:.1f} s, and the verdict covers what was recorded"
@@ -174,10 +174,10 @@ class Run:
         """
         rng, slot, rate = dice(self.options.seed, "schedule"), now(), self.options.rate
         groups = len(self._workers) // self.workload.threads_per_node
-        burst = max(1, min(groups, int(rate * TOGETHER)))
+        burst = max(1, min(groups, int(rate * MAX_BURST_SECONDS)))
         while rate:
             count = burst if rng.random() < 0.5 / burst else 1
-            slot = max(slot, now() - CATCH_UP)
+            slot = max(slot, now() - MAX_LAG_SECONDS)
             moment = slot + rng.random() * count / rate
             slot += count / rate
             if moment >= end:
@@ -273,7 +273,7 @@ class Run:
         """
         is_lost = client.node_id in self.cluster.starting and client.request["type"] != "init"
         timeouts = self.record.facts.unanswered
-        if not is_lost and len(timeouts) < MOST_UNANSWERED:
+        if not is_lost and len(timeouts) < MAX_RECORDED_TIMEOUTS:
             timeouts.append(Unanswered(self.time, client.request_id, self.cluster.pipes()))
 
     def _note(

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ..explain import findings_of, raft
 from ..judge.verdict import Verdict, get
-from ..run.nodes.advice import ABSENT
+from ..run.nodes.advice import UNKNOWN_DEST_TEXT
 from ..run.record import Record
 from ..run.results import judge_run
 
@@ -37,7 +37,8 @@ def failure_of(run: Record) -> Failure | None:
 
     A few operations may all fail with right nodes, and transactions may not depend on each other.
     """
-    if run.options.small and ABSENT in run.facts.broken:  # the given test may have this node
+    # The given test may have this node.
+    if run.options.small and UNKNOWN_DEST_TEXT in run.facts.broken:
         return None
     if run.facts.broken:  # its topic or its first words name the rule
         topic = next((rule.topic for rule in run.facts.judged if rule.text == run.facts.broken), "")

@@ -33,14 +33,16 @@ from ..network import Network
 from ..record import Record
 from ..workloads import wanted
 
-LAST_LINES = 10  # lines of stderr to show when a node ends by itself without an error there
-ABSENT = "there is no node or client"
-LONG = 300  # characters of a line or a message in a sentence
-FIELDS = {"id", "src", "dest", "body"}  # the keys that a message may have
+MAX_STDERR_LINES = 10  # shown if a node exits and its stderr has no recognised error
+UNKNOWN_DEST_TEXT = "there is no node or client"
+MAX_EXCERPT_CHARS = 300
+MESSAGE_KEYS = {"id", "src", "dest", "body"}
 MAX_DEPTH = 100  # nesting of a node's message: the history's writer and checker are recursive
 HAD_INIT = "it had its init_ok"  # why a client that sent an init has left the network
-NOT_FOUND = 127  # exit status of env for a program that does not exist
-WELL = "exit status 0 (but a node must run until it is killed; with node.py: call node.main())"
+NOT_FOUND_STATUS = 127  # exit status of env for a program that does not exist
+CLEAN_EXIT_TEXT = (
+    "exit status 0 (but a node must run until it is killed; with node.py: call node.main())"
+)
 
 
 class Advice:
@@ -145,7 +147,7 @@ class Advice:
             return f"dest must be a string, not {shown(dest)}"
         if not isinstance(message["body"], dict):
             return f"body must be an object, not {shown(message['body'])}"
-        if extra_keys := sorted(message.keys() - FIELDS):
+        if extra_keys := sorted(message.keys() - MESSAGE_KEYS):
             names = f"field{'s' * (len(extra_keys) > 1)} {', '.join(map(shown, extra_keys))}"
             return f"remove the {names} from the message, beside its body"
         if type(id) is not int:
@@ -157,8 +159,8 @@ class Advice:
                 rule = "a reply goes to the src of its request"
                 return f"dest must be a node or client of this run, not {shown(dest)}; {rule}"
             return (
-                f"{ABSENT} {dest[:LONG]}; the nodes and services of this run are "
-                f"{', '.join(network.servers)}"
+                f"{UNKNOWN_DEST_TEXT} {dest[:MAX_EXCERPT_CHARS]}; the nodes and services of this "
+                f"run are {', '.join(network.servers)}"
             )
         return ""
 
@@ -195,15 +197,15 @@ def ended(node_id: str, status: int, last_words: Sequence[str], binary: str) -> 
     """Says how a process has ended by itself: with its last error on stderr, or its last lines."""
     names = {number.value: number.name for number in signal.Signals}
     how = f"exit status {status}" if status >= 0 else names.get(-status, f"signal {-status}")
-    how = WELL if status == 0 else how
-    lines = [shorten(line, LONG) for line in last_words[-LAST_LINES:]]
+    how = CLEAN_EXIT_TEXT if status == 0 else how
+    lines = [shorten(line, MAX_EXCERPT_CHARS) for line in last_words[-MAX_STDERR_LINES:]]
     stderr = " and no line on stderr"
     if failure := next(reversed([*tracebacks.failures(last_words)]), None):
-        stderr = f"; its last error on stderr:\n    {shorten(failure.error, LONG)}"
+        stderr = f"; its last error on stderr:\n    {shorten(failure.error, MAX_EXCERPT_CHARS)}"
         stderr += f"\n    at {failure.place}" if failure.place else ""
     elif last_words:
         stderr = "; its last lines on stderr:" + "".join(f"\n    {line}" for line in lines)
-    hint = _crlf(binary) if status == NOT_FOUND else ""
+    hint = _crlf(binary) if status == NOT_FOUND_STATUS else ""
     hint = hint or _elsewhere(lines, Path(binary).parent)
     if any(line.endswith("No module named 'node'") for line in lines):
         library = Path(node.__file__).resolve()
@@ -259,7 +261,7 @@ def not_runnable(binary: str, error: OSError) -> str:
 def _crlf(binary: str) -> str:
     """Says that a script has the line ends of Windows; "" if it has not."""
     with suppress(OSError), open(binary, "rb") as file:
-        first_line = file.readline(LONG)
+        first_line = file.readline(MAX_EXCERPT_CHARS)
         if first_line.startswith(b"#!") and first_line.endswith(b"\r\n"):
             return (
                 "its first line ends in CRLF, a line end of Windows, and the CR counts as part of "
@@ -274,12 +276,12 @@ def _crlf(binary: str) -> str:
 
 def excerpt(line: bytes) -> str:
     """Returns the beginning of a line, for an error text."""
-    return shorten(line.decode(errors="replace"), LONG)
+    return shorten(line.decode(errors="replace"), MAX_EXCERPT_CHARS)
 
 
-DATE = re.compile(rb"\d{4}[/-]\d\d[/-]\d\d\b")
-NOT_FINITE = " is not a finite number"
-ONE = "print one message a line on stdout, and everything else on stderr"
+DATE_PATTERN = re.compile(rb"\d{4}[/-]\d\d[/-]\d\d\b")
+NOT_FINITE_SUFFIX = " is not a finite number"
+ONE_PER_LINE_ADVICE = "print one message a line on stdout, and everything else on stderr"
 
 
 def _not_json(line: bytes, error: Exception) -> str:
@@ -291,7 +293,7 @@ def _not_json(line: bytes, error: Exception) -> str:
             "remove the bare print(), or one of two newlines after a message; npm start --silent "
             "and PHP's display_errors=stderr keep such lines off stdout"
         )
-    why, advice = str(error), ONE
+    why, advice = str(error), ONE_PER_LINE_ADVICE
     if isinstance(error, UnicodeDecodeError):
         why = f"byte {error.start + 1}, 0x{line[error.start]:02x}, is not UTF-8"
         advice = "print messages in UTF-8"
@@ -301,17 +303,17 @@ def _not_json(line: bytes, error: Exception) -> str:
     elif start.startswith(b"{'"):
         why = "its strings are in single quotes, as in a printed Python dict"
         advice = "print json.dumps(message)"
-    elif DATE.match(start):
+    elif DATE_PATTERN.match(start):
         why = "it begins with a date, as the line of a log"
     elif isinstance(error, json.JSONDecodeError):
         why = f"{error.msg} at character {error.pos + 1}"
         if error.pos >= len(error.doc.rstrip()) or error.msg.startswith("Unterminated string"):
             why = "it ends in the middle of the JSON"
             advice = "print one message a line, without line breaks in it (no indent)"
-    elif why.endswith(NOT_FINITE):
+    elif why.endswith(NOT_FINITE_SUFFIX):
         advice = (
-            f"JSON has no {why.removesuffix(NOT_FINITE)}; where the workload asks for the value of "
-            "the request, send that value unchanged"
+            f"JSON has no {why.removesuffix(NOT_FINITE_SUFFIX)}; where the workload asks for "
+            "the value of the request, send that value unchanged"
         )
     return f"a line on stdout that is not JSON ({why}): {excerpt(line)}\n{advice}"
 
@@ -329,7 +331,7 @@ def _depth(message: Message) -> int:
 def _finite(text: str) -> float:
     if math.isfinite(number := float(text)):
         return number
-    raise ValueError(f"{text[:20]}{NOT_FINITE}")
+    raise ValueError(f"{text[:20]}{NOT_FINITE_SUFFIX}")
 
 
 # Made once: making a decoder is slow.

@@ -20,11 +20,11 @@ from .guard import guard
 from .process import Process
 from .simulation import SimulatedNode
 
-INIT_TIMEOUT = 10.0  # seconds
-# Longest delay of the first node, in seconds. The real Maelstrom starts it last, so a message from
-# another node may arrive before its init.
-LATE = 0.04
-WATCH = 0.1  # seconds between two looks for processes that have ended
+INIT_TIMEOUT_SECONDS = 10.0
+# The real Maelstrom starts the first node last, so a message from another node may arrive before
+# that node's init. The first node is delayed here, too.
+MAX_START_DELAY_SECONDS = 0.04
+EXIT_POLL_SECONDS = 0.1
 
 
 class Starter(Client):
@@ -73,7 +73,8 @@ class Cluster:
 
         async def start_late() -> None:
             if others:
-                await asyncio.sleep(dice(self._options.seed, "start").uniform(0, LATE))
+                rng = dice(self._options.seed, "start")
+                await asyncio.sleep(rng.uniform(0, MAX_START_DELAY_SECONDS))
             await self.restart(first)
 
         if self._guard:
@@ -93,7 +94,7 @@ class Cluster:
         # This empties the node's queue. A kill must not: a simulated one strikes at a later step of
         # the node, which may need its messages for that.
         self.network.start(node_id, node.receive)
-        client = Starter(node_id, self.network, INIT_TIMEOUT, self._on_timeout)
+        client = Starter(node_id, self.network, INIT_TIMEOUT_SECONDS, self._on_timeout)
         try:
             reply = await client.ask("init", {"node_id": node_id, "node_ids": self.node_ids})
             if reply.get("type") != "init_ok":  # any other fields are fine, as in Maelstrom
@@ -122,7 +123,7 @@ class Cluster:
     def set_rate(self, node_id: str, rate: float) -> None:
         """Lets a simulated node's clock run faster or slower than time, by this factor."""
         node = self.nodes[node_id]
-        assert isinstance(node, SimulatedNode)  # see nemesis.ONLY_SIMULATED
+        assert isinstance(node, SimulatedNode)  # see nemesis.SIMULATION_FAULTS
         node.set_rate(rate)
 
     def pipes(self) -> dict[str, Pipes]:
@@ -134,7 +135,7 @@ class Cluster:
 
     async def _watch_processes(self) -> None:
         while True:
-            await asyncio.sleep(WATCH)
+            await asyncio.sleep(EXIT_POLL_SECONDS)
             for node in self.nodes.values():
                 if isinstance(node, Process):
                     node.check()

@@ -11,7 +11,7 @@ from pathlib import Path
 # A line with the number of a process group adds it, a second one takes it away. The pipe ends with
 # the last process that holds it. So this waits for a child that is still between fork and exec: it
 # holds the pipe until it has joined, and runs its program.
-GUARD = """
+GUARD_SCRIPT = """
 import os, sys
 groups = set()
 for line in sys.stdin: groups ^= {int(line)}
@@ -35,7 +35,7 @@ class Guard:
 
     def __init__(self, folder: Path | None = None) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-ISc", GUARD, *([str(folder)] if folder else [])],
+            [sys.executable, "-ISc", GUARD_SCRIPT, *([str(folder)] if folder else [])],
             stdin=subprocess.PIPE, start_new_session=True, bufsize=0,
         )  # fmt: skip
         assert self._process.stdin

@@ -23,9 +23,9 @@ from ..record import Pipes
 from . import advice
 from .guard import Guard
 
-DEAF = 0.5  # seconds that something must wait on stdin until the node is said to read no more
-READ_SIZE = 1 << 16
-LONGEST = 200_000_000  # bytes of an unfinished line on stdout, so that it does not fill the memory
+STDIN_STALL_SECONDS = 0.5  # a node that leaves input unread for this long counts as deaf
+READ_BYTES = 1 << 16
+MAX_LINE_BYTES = 200_000_000  # keeps an endless line on stdout from filling the memory
 # Writes JSON as Maelstrom does (cheshire), without blanks and with \u only where it must be: a node
 # in C or shell may search a line for "type":"init". Made once: making an encoder is slow.
 _encode = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
@@ -44,7 +44,7 @@ class LineReader:
 
     def read(self) -> bytes:
         """Reads once, so that others get their turn. Each byte is looked at once."""
-        chunk = os.read(self.pipe.fileno(), READ_SIZE)
+        chunk = os.read(self.pipe.fileno(), READ_BYTES)
         first, *others = chunk.split(b"\n")
         self.rest += first
         for line in others:
@@ -53,7 +53,7 @@ class LineReader:
         while self._lines:
             self.on_line(self._lines[0])
             self._lines.popleft()
-        if not chunk or len(self.rest) > LONGEST:
+        if not chunk or len(self.rest) > MAX_LINE_BYTES:
             asyncio.get_running_loop().remove_reader(self.pipe)
             self.on_end()
         return chunk
@@ -130,7 +130,7 @@ class Process:
     def pipes(self) -> Pipes:
         """The state of stdin and stdout."""
         self._look()
-        is_deaf = self._waits_since is not None and now() - self._waits_since > DEAF
+        is_deaf = self._waits_since is not None and now() - self._waits_since > STDIN_STALL_SECONDS
         rest = bytes(self.stdout.rest)
         since = int(self._read_at * SECOND) if is_deaf else None
         return Pipes.of(since, rest, self.has_closed_stdout)
@@ -226,10 +226,10 @@ class Process:
 
     def _on_stdout_end(self) -> None:
         """Called when stdout has ended, mostly together with the process, or a line is endless."""
-        if len(self.stdout.rest) > LONGEST:
+        if len(self.stdout.rest) > MAX_LINE_BYTES:
             raise Aborted(
-                f"{self.node_id} printed more than {LONGEST:,} bytes on stdout without a newline: "
-                "end each message with a newline"
+                f"{self.node_id} printed more than {MAX_LINE_BYTES:,} bytes on stdout without a "
+                "newline: end each message with a newline"
             )
         self.has_closed_stdout = True
         if self._process:

@@ -25,8 +25,8 @@ from typing import Any
 from ...clock import SECOND, Aborted, now
 from .virtual_node import Lock, refuse, sleep
 
-OTHERS = "__constants__"  # name of the global that overrides a program's constants
-SEED, START = random.Random.seed, threading.Thread.start  # before they are replaced
+OVERRIDES_GLOBAL = "__constants__"  # name of the global that overrides a program's constants
+REAL_SEED, REAL_START = random.Random.seed, threading.Thread.start  # before they are replaced
 MONITORING: Any = getattr(sys, "monitoring", None)  # since Python 3.12
 
 
@@ -35,7 +35,7 @@ def run(path: str, constants: Mapping[str, float]) -> None:
     code, names = compiled(Path(path).read_bytes(), path)
     if missing := constants.keys() - names:
         raise Aborted(f"cannot run {path}: it has no constant {', '.join(sorted(missing))}")
-    exec(code, {"__name__": "__main__", "__file__": path, OTHERS: constants})
+    exec(code, {"__name__": "__main__", "__file__": path, OVERRIDES_GLOBAL: constants})
 
 
 def can_be_simulated(path: Path) -> bool:
@@ -51,8 +51,8 @@ def can_be_simulated(path: Path) -> bool:
 def compiled(source: bytes, path: str) -> tuple[CodeType, frozenset[str]]:
     """Compiles a program whose constants can be overridden. Also returns their names.
 
-    After each assignment of a constant, its value in the global OTHERS, if any, replaces it. So
-    later constants derive from the new value.
+    Each assignment of a constant is followed by a statement that applies the override, if there is
+    one. So later constants derive from the new value.
     """
     try:
         program = ast.parse(source, path)
@@ -75,7 +75,7 @@ def compiled(source: bytes, path: str) -> tuple[CodeType, frozenset[str]]:
             targets = (node for target in statement.targets for node in ast.walk(target))
             for name in [node.id for node in targets if isinstance(node, ast.Name)]:
                 names.append(name)
-                body += ast.parse(f"{name} = {OTHERS}.get({name!r}, {name})").body
+                body += ast.parse(f"{name} = {OVERRIDES_GLOBAL}.get({name!r}, {name})").body
     program.body = body
     return compile(program, path, "exec"), frozenset(names)
 
@@ -102,7 +102,7 @@ class replaced:
 
 def seeded(rng: random.Random, seed: Any = None, version: int = 2) -> None:
     """Stands in for Random.seed, which would take a missing seed from the system."""
-    SEED(rng, random.getrandbits(64) if seed is None else seed, version)
+    REAL_SEED(rng, random.getrandbits(64) if seed is None else seed, version)
 
 
 def is_debugged() -> bool:
@@ -119,18 +119,18 @@ def start(thread: threading.Thread) -> None:
     """Stands in for Thread.start. A debugger may start threads."""
     if asyncio._get_running_loop() and not is_debugged():
         refuse("starts a thread of its own")
-    START(thread)
+    REAL_START(thread)
 
 
-THREADS = (
+THREAD_STAND_INS = (
     (threading, "Lock", Lock),
     (threading, "RLock", partial(Lock, threading.RLock)),
     (threading.Thread, "start", start),
 )
 # Replaced during a whole simulated run. All nodes see the same time, as on one machine: only their
 # node.now() differ.
-SIMULATED = (
-    *THREADS,
+RUN_STAND_INS = (
+    *THREAD_STAND_INS,
     (sys, "stdin", io.StringIO()),  # a program that reads it gets no line
     (time, "sleep", simulated(time.sleep, sleep)),
     *((time, name, simulated(getattr(time, name), now))

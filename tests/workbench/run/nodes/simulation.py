@@ -31,17 +31,17 @@ from ...files.journal import Message
 from ...files.node_log import NodeLog
 from ..options import Options
 from . import program
-from .advice import WELL
+from .advice import CLEAN_EXIT_TEXT
 from .program import StandIns, is_debugged
 from .virtual_node import NEVER, Ended, Killed, Stepped, VirtualNode
 
-MAX_OFFSET = 1000.0  # seconds; largest difference between the clocks of two nodes at the start
-STEPS = 16  # a kill strikes before one of this many next steps of a node
-PATIENCE = 0.2  # seconds; longest delay of a kill if the node takes few steps
-MOST_EVENTS = 20_000  # messages and timers of a node in a second of its time; more never end
-CONNECT, REAL_TIME = sqlite3.connect, time.perf_counter  # before they are replaced
-HOOK = sys.breakpointhook
-LONGEST = 5.0  # seconds of real time for a turn; longer than REST, whose error tells more
+MAX_CLOCK_OFFSET_SECONDS = 1000.0  # between the clocks of two nodes at the start
+MAX_KILL_DELAY_STEPS = 16  # a kill strikes before one of this many next steps of a node
+MAX_KILL_DELAY_SECONDS = 0.2  # the kill strikes by then, even if the node takes few steps
+MAX_EVENTS_PER_SECOND = 20_000  # a node's messages and timers; more count as an endless loop
+REAL_CONNECT, REAL_TIME = sqlite3.connect, time.perf_counter  # before they are replaced
+REAL_BREAKPOINT_HOOK = sys.breakpointhook
+MAX_TURN_SECONDS = 5.0  # real time; above MAX_HANDLER_SECONDS, whose error says more
 
 
 class Clock:
@@ -90,7 +90,7 @@ class SimulatedNode:
         self._argv, self._options = argv, options
         self._on_stdout, self._on_stderr, self._peers = on_stdout, on_stderr, peers
         self._random = dice(options.seed, f"machine {node_id}")
-        self._clock = Clock(self._random.uniform(0, MAX_OFFSET))
+        self._clock = Clock(self._random.uniform(0, MAX_CLOCK_OFFSET_SECONDS))
         self._databases: list[Database] = []
         self._outbox: list[bytes] = []
         self._inbox: list[Message] = []  # the messages of the next turn
@@ -125,11 +125,11 @@ class SimulatedNode:
             (sqlite3, "connect", self._connect),
             (sys, "breakpointhook", self._break),
         )  # fmt: skip
-        how = f"{WELL} and no line on stderr"
+        how = f"{CLEAN_EXIT_TEXT} and no line on stderr"
         try:
             self._run(partial(program.run, self._argv[0], self._options.constants))
         except SystemExit as error:
-            how = WELL if error.code in (None, 0) else f"exit status {error.code}"
+            how = CLEAN_EXIT_TEXT if error.code in (None, 0) else f"exit status {error.code}"
         except Exception as error:
             self._log_stderr(traceback.format_exc())
             how = f"{type(error).__name__}: {error}"
@@ -148,10 +148,10 @@ class SimulatedNode:
         return self.node is not None
 
     async def kill(self) -> None:
-        """Kills the node before one of its next steps, at most PATIENCE later. Returns then."""
+        """Kills the node before one of its next steps, or after a delay. Waits until it is dead."""
         if self.node:
-            self._steps_left = self._random.randrange(STEPS)
-            delay = self._random.uniform(0, PATIENCE)
+            self._steps_left = self._random.randrange(MAX_KILL_DELAY_STEPS)
+            delay = self._random.uniform(0, MAX_KILL_DELAY_SECONDS)
             timer = asyncio.get_running_loop().call_later(delay, self._die)
             await self._died.wait()
             timer.cancel()
@@ -234,8 +234,9 @@ class SimulatedNode:
         if self._second != (second := int(self._clock())):
             self._events, self._second = 0, second
         self._events += 1
-        if self._events > MOST_EVENTS:
-            raise Aborted(f"{self.node_id} cannot be simulated: {complaint.format(MOST_EVENTS)}")
+        if self._events > MAX_EVENTS_PER_SECOND:
+            why = complaint.format(MAX_EVENTS_PER_SECOND)
+            raise Aborted(f"{self.node_id} cannot be simulated: {why}")
 
     def _turn(self, turn: Callable[[], object]) -> None:
         try:
@@ -255,10 +256,10 @@ class SimulatedNode:
             self._look_soon()
 
     def _run(self, action: Callable[[], object]) -> None:
-        """Runs the program with its stand-ins in place. Aborts the run if that takes LONGEST."""
+        """Runs the program with its stand-ins in place. Aborts the run after MAX_TURN_SECONDS."""
         start = REAL_TIME()
         if not is_debugged():
-            signal.setitimer(signal.ITIMER_REAL, LONGEST, LONGEST)
+            signal.setitimer(signal.ITIMER_REAL, MAX_TURN_SECONDS, MAX_TURN_SECONDS)
         try:
             with self._stand_ins:
                 action()
@@ -278,15 +279,16 @@ class SimulatedNode:
 
     def _break(self, *args: Any, **options: Any) -> None:
         """Stands in for what `breakpoint()` calls. A $PYTHONBREAKPOINT counts as usual."""
-        if HOOK is not sys.__breakpointhook__ or "PYTHONBREAKPOINT" in os.environ:  # an IDE's
-            HOOK(*args, **options)
+        has_ide_hook = REAL_BREAKPOINT_HOOK is not sys.__breakpointhook__
+        if has_ide_hook or "PYTHONBREAKPOINT" in os.environ:
+            REAL_BREAKPOINT_HOOK(*args, **options)
         else:
             from .debugger import Debugger  # only now: pdb takes a while to load
 
             Debugger(os.path.dirname(self._argv[0]), self._peers).set_trace(sys._getframe(1))
 
     def _connect(self, *args: Any, **options: Any) -> Database:
-        database: Database = CONNECT(*args, **{**options, "factory": Database})
+        database: Database = REAL_CONNECT(*args, **{**options, "factory": Database})
         database.machine = self
         self._databases.append(database)
         database.execute("PRAGMA synchronous=FULL")

@@ -23,7 +23,7 @@ from ...clock import Aborted, Stop
 from ...files.journal import Message
 
 NEVER = math.inf
-REST = 3.0  # seconds of real time in which a blocking handler must come to rest
+MAX_HANDLER_SECONDS = 3.0  # real time in which a blocking handler must wait or return
 
 
 class Killed(BaseException):
@@ -129,7 +129,7 @@ class Stepped:
         self._go.put(False)
         while True:
             try:
-                error = self._rests.get(timeout=REST)
+                error = self._rests.get(timeout=MAX_HANDLER_SECONDS)
                 break
             except Empty:
                 if not self.is_debugged:

@@ -30,10 +30,10 @@ WORKLOADS: Mapping[str, type[Workload]] = {
     if member.__module__ == module.__name__
 }
 
-DEFAULT = "lin-kv"  # workload of a test without -w, and of histories that fit to several
-UNJUDGED = "nothing was judged"  # topic of a finding
-LOOKED_AT = 1000  # events that tell a history's workload
-MESSAGES = """\
+DEFAULT_WORKLOAD = "lin-kv"  # without -w, and for a history that fits several workloads
+UNJUDGED_TOPIC = "nothing was judged"
+MAX_SAMPLE_EVENTS = 1000  # how much of a history is read to guess its workload
+MESSAGES_HELP = """\
 Each request above is followed by its reply. These are the bodies of messages,
 without msg_id and in_reply_to. A whole message is one line on stdin or stdout.
 For example, this is the first request to a node, and its reply:
@@ -46,7 +46,7 @@ A reply's in_reply_to is the msg_id of its request. A node that cannot serve a
 request may reply {"type": "error", "code": 11, "text": "why"}. Code 11 promises
 that nothing was done. Code 13 leaves that open.
 """
-SERVICE = """\
+SERVICE_HELP = """\
 Nodes may keep data in the service SERVICE. A node calls it like another node, and
 it answers with an in_reply_to:
 
@@ -70,9 +70,9 @@ growing number to a key of its own.
 def description(name: str) -> str:
     """Returns all that the author of a node must know of a workload."""
     workload = WORKLOADS[name]
-    texts = [sys.modules[workload.__module__].__doc__ or name, MESSAGES]
+    texts = [sys.modules[workload.__module__].__doc__ or name, MESSAGES_HELP]
     if workload.service:
-        texts.append(SERVICE.replace("SERVICE", workload.service))
+        texts.append(SERVICE_HELP.replace("SERVICE", workload.service))
     return "\n".join(texts)
 
 
@@ -87,7 +87,7 @@ def wanted(request: Body, name: str = "") -> str:
 
 def fitting(ops: Sequence[Op]) -> list[str]:
     """Returns the workloads that have the first operations of a history."""
-    first_ops = clients(ops[:LOOKED_AT])
+    first_ops = clients(ops[:MAX_SAMPLE_EVENTS])
     return [name for name, workload in WORKLOADS.items() if all(map(workload.has, first_ops))]
 
 
@@ -116,5 +116,5 @@ def judge_history(
         for error, times in errors.most_common(1):
             why += f": {times} of {len(completions)} ended with {error}"
         results = {**verdict.results, VALID: UNKNOWN, Keyword("why"): [why]}
-        return Verdict(None, results, [replace(reason(why), topic=UNJUDGED)])
+        return Verdict(None, results, [replace(reason(why), topic=UNJUDGED_TOPIC)])
     return verdict

@@ -18,7 +18,7 @@ from ...judge.verdict import Verdict, get, reason
 from ..client import Client
 from .workload import Next, Worker, Workload
 
-LONG = 300  # characters of a payload in a sentence
+MAX_PAYLOAD_CHARS = 300  # a finding quotes no more of a payload
 
 
 class Echo(Workload):
@@ -55,7 +55,7 @@ class Echo(Workload):
         if mismatches:
             op, invocation = mismatches[0]
             echo = _payload(op.value)
-            text = f"{edn.dumps(invocation.value)} came back as {show(echo, LONG)}"
+            text = f"{edn.dumps(invocation.value)} came back as {show(echo, MAX_PAYLOAD_CHARS)}"
             if echo in [invocation.value for _, invocation in pairs]:
                 text += ", the text of another request"
             text += ", but an echo must be the same as its request "

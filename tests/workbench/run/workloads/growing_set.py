@@ -10,7 +10,7 @@ from typing import ClassVar
 from ...files.history import Op
 from ...judge import set_full
 from ...judge.verdict import Verdict
-from .workload import FINAL, Do, Settings, Workload
+from .workload import FINAL_MARK, Do, Settings, Workload
 
 
 class GrowingSet(Workload):
@@ -37,14 +37,14 @@ class GrowingSet(Workload):
         thread that is, so a node that lacks elements may pass. So if the last answer is complete,
         but another one is not, the threads read again, the one with the fewest elements last.
         """
-        reads = await asyncio.gather(*[do("read", None, FINAL) for do in threads])
+        reads = await asyncio.gather(*[do("read", None, FINAL_MARK) for do in threads])
         answers = [(self._elements(op), do)
                    for op, do in zip(reads, threads, strict=True) if op.type == "ok"]  # fmt: skip
         sets = [elements for elements, _ in answers]
         union = self.acknowledged.union(*sets)
         if sets and sets[-1] == union and any(elements != union for elements in sets):
             for _, do in sorted(answers, key=lambda answer: -len(answer[0])):
-                await do("read", None, FINAL)
+                await do("read", None, FINAL_MARK)
 
     def _elements(self, read: Op) -> set[int]:
         """Returns the elements in a read's answer, without those that nobody has added."""

@@ -54,10 +54,10 @@ from .transactional import Transactions, consists_of
 from .workload import Do, Next, Settings, Worker, Workload, an_integer
 
 Offsets = dict[str, int]  # by key
-ASSIGN = 1 / 64  # probability that an assign precedes an operation
-CATCH_UP = 1 / 3  # probability that an assign names the keys with unseen messages, too
-CRASH_INTERVAL = 30  # mean time in s between two crashes of a thread
-FINAL_GAP = 0.4  # longest time between the starts of two final polls, in s
+ASSIGN_PROBABILITY = 1 / 64  # an assign precedes an operation
+CATCH_UP_PROBABILITY = 1 / 3  # an assign also names the keys with unseen messages
+MEAN_CRASH_INTERVAL_SECONDS = 30  # between two crashes of a thread
+MAX_FINAL_POLL_GAP_SECONDS = 0.4  # between the starts of two final polls
 SEND, POLL = Keyword("send"), Keyword("poll")
 
 
@@ -98,10 +98,11 @@ class Kafka(Workload):
     def next(self, free: Sequence[Worker], workers: Sequence[Worker], now: float) -> Next:
         worker = self.in_turn(free)
         if now >= self._next_crash:
-            self._next_crash = now + self.random.uniform(0, 2 * CRASH_INTERVAL / len(workers))
+            max_interval = 2 * MEAN_CRASH_INTERVAL_SECONDS / len(workers)
+            self._next_crash = now + self.random.uniform(0, max_interval)
             return Next(worker, "crash")
         f, key, message = self._due
-        if self.random.random() < ASSIGN:
+        if self.random.random() < ASSIGN_PROBABILITY:
             return self._assignment(worker, str(key))
         self._due = self._transactions.micro_op("send")
         if f == "send":
@@ -115,7 +116,7 @@ class Kafka(Workload):
             for key, sent in self._sent.items()
             if sent > self._polled.get(key, -1)
         }
-        if not unseen or self.random.random() >= CATCH_UP:
+        if not unseen or self.random.random() >= CATCH_UP_PROBABILITY:
             return Next(worker, "assign", [key], {})
         details = {int(key): unseen[key] for key in in_order(unseen)}
         keys = [*dict.fromkeys([*unseen, key])]
@@ -174,7 +175,7 @@ class Kafka(Workload):
         while targets and start < end:
             await until(start)
             completion = await do("poll", [[POLL]], {Keyword("poll-ms"): 1000})
-            start = max(now(), start + self.random.uniform(0, FINAL_GAP))
+            start = max(now(), start + self.random.uniform(0, MAX_FINAL_POLL_GAP_SECONDS))
             offsets = _highest(completion.value[0][1]) if completion.type == "ok" else {}
             for key, offset in offsets.items():
                 if offset >= targets.get(key, -1):

@@ -35,7 +35,7 @@ from ..client import Client
 from .workload import Next, Settings, Worker, Workload
 
 PROCESS_LIMIT = 20  # a key is retired after so many processes, as in Jepsen's register test
-VALUES = 5
+VALUE_COUNT = 5
 
 
 class LinKv(Workload):
@@ -76,7 +76,7 @@ class LinKv(Workload):
         if reads:
             return Next(worker, "read", [key, None])
         f = self.random.choice(["write", "cas", "cas"])
-        old, new = self.random.sample(range(VALUES), 2)
+        old, new = self.random.sample(range(VALUE_COUNT), 2)
         return Next(worker, f, [key, new if f == "write" else [old, new]])
 
     def _reads(self, worker: Worker) -> bool:

@@ -17,7 +17,7 @@ from ...judge.register import BUDGET, Assumptions
 from ...judge.verdict import Verdict
 from ..client import Client, Malformed
 
-FINAL = {Keyword("final?"): True}  # marks the events of a last read
+FINAL_MARK = {Keyword("final?"): True}  # marks the events of a last read
 Extras = dict[Keyword, Any]  # further entries of both events of an operation
 Do = Callable[..., Awaitable[Op]]  # do(f, value, extras) does an operation, returns its completion
 
@@ -117,7 +117,7 @@ class Workload(ABC):
 
     async def finish(self, threads: Sequence[Do]) -> None:
         """Does the last operations of all threads, when the nodes have recovered."""
-        await asyncio.gather(*[do(self.final_operation, None, FINAL) for do in threads])
+        await asyncio.gather(*[do(self.final_operation, None, FINAL_MARK) for do in threads])
 
     @abstractmethod
     def check(self, history: Sequence[Op]) -> Verdict:
