@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from workbench.run.options import only_here
+from workbench.run.options import bench_only_flags
 
 ROOT = Path(__file__).resolve().parents[1]
 REAL = '#!/bin/sh\necho {} "$@"\nexit 2\n'  # a stand-in, which prints its name and arguments
@@ -104,8 +104,8 @@ def test_check_always_belongs_to_the_workbench(clone: Clone) -> None:
 
 
 def test_the_options_of_the_workbench_alone_are_those_marked_in_its_help() -> None:
-    assert {"--seed", "--simulate", "--strict", "-v", "--verbose"} <= only_here()
-    assert only_here().isdisjoint(["--rate", "--nemesis", "--log-stderr", "-w", "-h"])
+    assert {"--seed", "--simulate", "--strict", "-v", "--verbose"} <= bench_only_flags()
+    assert bench_only_flags().isdisjoint(["--rate", "--nemesis", "--log-stderr", "-w", "-h"])
 
 
 def test_a_launcher_is_no_real_maelstrom(clone: Clone) -> None:

@@ -153,7 +153,7 @@ def test_words_that_are_no_options_go_to_the_binary() -> None:
 
 def test_each_test_of_a_series_has_the_next_seed_and_a_command_that_repeats_it() -> None:
     given = parse("--seed", "3", "--test-count", "3", "--", "x")
-    third = options.numbered(given, 2)
+    third = options.for_test_number(given, 2)
     again = command_line.parse(third.command[2:])
     assert (third.seed, again.seed, again.test_count, again.args) == (5, 5, 1, ("x",))
 

@@ -16,7 +16,7 @@ from terminal import ROOT, runnable, started
 from workbench.clock import SECOND
 from workbench.run.command_line import parse
 from workbench.run.nodes import cluster, process
-from workbench.run.nodes.advice import ended
+from workbench.run.nodes.advice import describe_exit
 from workbench.run.nodes.cluster import MAX_START_DELAY_SECONDS
 from workbench.run.record import Pipes, Record
 from workbench.run.test import Run
@@ -135,10 +135,10 @@ def test_a_file_that_is_not_where_nodes_run_is_told(tmp_path: Path) -> None:
     (tmp_path / "lib").mkdir()
     (tmp_path / "lib" / "node.jar").touch()
     for word in "lib/node.jar", f"{tempfile.gettempdir()}/lib/node.jar":
-        crash = ended("n0", 1, [f"cannot open '{word}': main.go:7"], f"{tmp_path}/node.sh")
+        crash = describe_exit("n0", 1, [f"cannot open '{word}': main.go:7"], f"{tmp_path}/node.sh")
         assert f"\n{tmp_path}/node.sh: lib/node.jar is in {tmp_path}, but nodes run in " in crash
     (tmp_path / "main.go").touch()
-    assert "nodes run in" not in ended("n0", 1, ["main.go:7: x.y"], f"{tmp_path}/node.sh")
+    assert "nodes run in" not in describe_exit("n0", 1, ["main.go:7: x.y"], f"{tmp_path}/node.sh")
 
 
 def test_a_closed_stdout_of_the_bench_ends_the_run(tmp_path: Path) -> None:

@@ -79,7 +79,7 @@ def test_a_slow_seq_kv_reads_the_oldest_state_that_the_sender_may_see() -> None:
     for seed in range(9):
         store = service("seq-kv", seed)
         assert isinstance(store, SeqKV)
-        store.is_slow = True
+        store.reads_oldest = True
         for value in range(3):
             ask(store, "write", value=value)
         assert ask(store, "read") == 2 and ask(store, "read", "n1") == MISSING

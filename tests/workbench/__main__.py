@@ -21,7 +21,7 @@ from .judge.verdict import VERDICTS, Verdict
 from .run import command_line
 from .run.arguments import CRASH_STATUS
 from .run.console import GREEN, RED, YELLOW, Console
-from .run.options import Options, numbered
+from .run.options import Options, for_test_number
 from .run.record import Record
 from .run.results import ABORTED_PREFIX
 from .run.test import Run
@@ -42,7 +42,7 @@ def test(argv: list[str]) -> int:
     options = command_line.parse(argv)
     status = 0
     for number in range(options.test_count):
-        if status := run(numbered(options, number)):
+        if status := run(for_test_number(options, number)):
             break
     return status
 

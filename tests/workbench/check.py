@@ -37,7 +37,7 @@ from .judge.register import BUDGET, MISMATCHED, NOTHING, Assumptions
 from .judge.verdict import UNKNOWN, VALID, VERDICTS, Verdict, get, invalid_parts, merge, reason
 from .run.arguments import Parser, count, models
 from .run.console import Console
-from .run.workloads import DEFAULT_WORKLOAD, WORKLOADS, fitting, judge_history
+from .run.workloads import DEFAULT_WORKLOAD, WORKLOADS, judge_history, matching_workloads
 from .run.workloads.workload import Settings
 
 VALUES_TRIED = 5  # first values of a register that are tried for an invalid history
@@ -149,9 +149,9 @@ def judge_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[J
 
 def _judgement(recorded: Recorded, name: str, settings: Settings, cut_short: bool) -> Judgement:
     ops = recorded.ops()
-    if not name and DEFAULT_WORKLOAD not in (names := fitting(ops)):
+    if not name and DEFAULT_WORKLOAD not in (names := matching_workloads(ops)):
         if not names:
-            known_kinds = [op.f for op in clients(ops) if fitting([op])]
+            known_kinds = [op.f for op in clients(ops) if matching_workloads([op])]
             unknown_kinds = {op.f: None for op in clients(ops) if op.f not in known_kinds}
             if unknown_kinds:
                 raise HistoryError(f"no workload has the operation {' or '.join(unknown_kinds)}")

@@ -16,7 +16,7 @@ from ..judge.verdict import Results, get, invalid_parts
 from ..run.client import ERRORS, INDETERMINATE_PREFIX, MALFORMED, NET_TIMEOUT
 from ..run.record import Record
 from ..run.results import ABORTED_PREFIX
-from ..run.workloads import UNJUDGED_TOPIC, wanted
+from ..run.workloads import UNJUDGED_TOPIC, describe_expected_reply
 
 TIMED_OUT = (NET_TIMEOUT, f"{INDETERMINATE_PREFIX}Client read timeout")
 MOST = 4  # reasons that are told
@@ -75,7 +75,8 @@ def never_ok(record: Record) -> Iterator[Finding]:
         request = next((call.request for call in calls if call and call.request.content), None)
         remedy = ""
         if request:
-            remedy = f"{wanted(request.content, record.options.workload)}, to {request.shown}"
+            expected_reply = describe_expected_reply(request.content, record.options.workload)
+            remedy = f"{expected_reply}, to {request.shown}"
         claim = "was ok, so the test cannot be valid" if record.facts.end else "has been ok yet"
         yield Finding(
             f"No {subject} {claim}: {_ends(record, ops)}.",

@@ -11,10 +11,10 @@ from ..files import life
 from ..files.finding import Finding
 from ..files.history import clients
 from ..files.journal import shown
-from ..run.client import renamed
+from ..run.client import spelling_hint
 from ..run.record import Call, Record, Unanswered
 from ..run.services import SERVICE_TYPES
-from ..run.workloads import wanted
+from ..run.workloads import describe_expected_reply
 
 ANOTHER = re.compile("current value (.*) is not (.*)")  # the text of error 22
 LOOKED_AT = 300 * MILLISECOND  # a process may have read something so long before the bench saw it
@@ -125,7 +125,7 @@ def _mismatched(record: Record, timeout: Unanswered, call: Call) -> Finding | No
             defect = f"is {shown(id)}" if "in_reply_to" in message.content else "is missing"
             mistake = f"{message.dest} a message whose in_reply_to {defect}; in a reply it must be "
             mistake += f"{request.msg_id} (an integer), the msg_id"
-            advice = renamed(["in_reply_to"], message.content)
+            advice = spelling_hint(["in_reply_to"], message.content)
         elif is_addressed_to_itself and message.type == f"{request.type}_ok" and (
             message.id not in record.request_by_reply  # else the node has asked itself, too
         ):
@@ -156,7 +156,7 @@ def _unsent(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
         or f"{node} src" in record.facts.live  # it sent under other names
     ):
         why = f"nothing has come from its stdout. Answer init, and flush stdout {FLUSH}"
-        remedy = wanted(request.content)
+        remedy = describe_expected_reply(request.content)
     else:
         return None
     text = f"A request to {node} was not answered: {why}"

@@ -61,7 +61,7 @@ count = partial(number, int, least=1)
 
 
 def operations(text: str) -> str:
-    """Checks that a text has operations."""
+    """Returns the text of --operations unchanged, after checking that it parses."""
     try:
         schedule.steps(text)
     except ValueError as error:
@@ -74,24 +74,24 @@ def availability(text: str) -> float:
     return 1.0 if text == "total" else probability(text)
 
 
-def listed(text: str) -> tuple[str, ...]:
-    """Splits a text at commas, with blanks around them or not."""
+def split_commas(text: str) -> tuple[str, ...]:
+    """Splits a text at commas. Drops surrounding blanks, empty items and duplicates."""
     return tuple(dict.fromkeys(filter(None, re.split(r"\s*,\s*", text.strip()))))
 
 
 def names(choices: Collection[str], text: str) -> tuple[str, ...]:
     """Converts comma-separated names."""
-    selection = listed(text)
-    if strays := [name for name in selection if name not in choices]:
+    selection = split_commas(text)
+    if unknown_names := [name for name in selection if name not in choices]:
         raise argparse.ArgumentTypeError(
-            f"unknown: {', '.join(strays)}; choose from {', '.join(choices)}"
+            f"unknown: {', '.join(unknown_names)}; choose from {', '.join(choices)}"
         )
     return selection
 
 
 def node_names(text: str) -> tuple[str, ...]:
     """Converts the comma-separated names of nodes."""
-    node_ids = listed(text)
+    node_ids = split_commas(text)
     for name in node_ids:
         if not NODE_NAME_PATTERN.fullmatch(name) or name in SERVICE_TYPES:
             raise argparse.ArgumentTypeError(

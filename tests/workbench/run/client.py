@@ -62,12 +62,12 @@ class Client:
         on_timeout: Callable[[Client], object] = lambda client: None,
     ) -> None:  # fmt: skip
         self.client_id, self.node_id, self.timeout = network.join(self._receive), node_id, timeout
-        self.state: dict[str, Any] = {}  # belongs to the workload
-        self.request: Body = {}  # the last one
-        self.request_id = 0  # of its message
-        self.reply: Body | None = None  # to the last request
+        self.state: dict[str, Any] = {}  # for the workload's own use
+        self.request: Body = {}  # the latest request
+        self.request_id = 0  # the id of that request's message
+        self.reply: Body | None = None  # the reply to that request; None until it arrives
         self._network, self._on_timeout = network, on_timeout
-        self._waiting: asyncio.Future[Body | None] | None = None
+        self._pending_reply: asyncio.Future[Body | None] | None = None
 
     async def call(self, type: str, fields: Body | None = None, *reply_keys: str) -> Body:
         """Sends a request, and returns its reply, which must have exactly the `reply_keys`.
@@ -79,18 +79,18 @@ class Client:
         return reply
 
     async def ask(self, type: str, fields: Body | None = None) -> Body:
-        """Sends a request, and returns its reply, whatever that is. Raises NoReply or Refused."""
+        """Sends a request, and returns its reply unchecked. Raises NoReply or Refused."""
         loop = asyncio.get_running_loop()
         msg_id = self.request.get("msg_id", 0) + 1
         # The type stands behind the arguments, as in Maelstrom (maelstrom.client/defrpc). A node in
         # C or shell may search a line with a pattern that depends on the order.
         self.request = {**(fields or {}), "type": type, "msg_id": msg_id}
         self.reply = None
-        self._waiting = loop.create_future()
-        timer = loop.call_later(self.timeout, self._give_up, self._waiting)
+        self._pending_reply = loop.create_future()
+        timer = loop.call_later(self.timeout, self._time_out, self._pending_reply)
         message = {"src": self.client_id, "dest": self.node_id, "body": self.request}
         self.request_id = self._network.send(message)
-        reply = self.reply = await self._waiting
+        reply = self.reply = await self._pending_reply
         timer.cancel()
         if reply is None:
             raise NoReply
@@ -103,10 +103,10 @@ class Client:
         msg_id = message["body"].get("in_reply_to")
         # 1.0 and true equal 1 in Python, but are not message ids
         is_reply = type(msg_id) is int and msg_id == self.request.get("msg_id")
-        if is_reply and self._waiting and not self._waiting.done():
-            self._waiting.set_result(message["body"])
+        if is_reply and self._pending_reply and not self._pending_reply.done():
+            self._pending_reply.set_result(message["body"])
 
-    def _give_up(self, future: asyncio.Future[Body | None]) -> None:
+    def _time_out(self, future: asyncio.Future[Body | None]) -> None:
         if not future.done():
             self._on_timeout(self)
             future.set_result(None)
@@ -118,17 +118,18 @@ def expect(reply: Body, type: str, keys: set[str]) -> None:
         detail = f"not {json.dumps(reply['type'])}" if "type" in reply else "but it has none"
         raise Malformed(f'its type must be "{type}", {detail}')
     if missing_keys := sorted(keys - reply.keys()):
-        hint = renamed(missing_keys, reply)
+        hint = spelling_hint(missing_keys, reply)
         raise Malformed(f'the field "{missing_keys[0]}" is missing from the body{hint}')
     if extra_keys := sorted(reply.keys() - keys - {"type", "msg_id", "in_reply_to"}):
         fields = ", ".join(f'"{field}"' for field in extra_keys)
-        raise Malformed(f"remove the field{'s' * (len(extra_keys) > 1)} {fields} from the body")
+        noun = "fields" if len(extra_keys) > 1 else "field"
+        raise Malformed(f"remove the {noun} {fields} from the body")
     if reply.get("msg_id", 0).__class__ is not int:
         raise Malformed("its msg_id must be an integer")
 
 
-def renamed(fields: Iterable[str], keys: Iterable[str]) -> str:
-    """Says which of the fields the keys spell differently: InReplyTo for in_reply_to."""
+def spelling_hint(fields: Iterable[str], keys: Iterable[str]) -> str:
+    """Returns a hint for each field that `keys` misspells, such as InReplyTo for in_reply_to."""
     spellings = {name.lower().replace("_", ""): name for name in keys}
     pairs = [(name, spellings.get(name.replace("_", ""), name)) for name in fields]
     return "".join(f'; write "{name}", not "{other}"' for name, other in pairs if other != name)
@@ -149,14 +150,14 @@ def completion(error: Exception, is_read: bool, catches_errors: bool) -> Complet
     operation may have happened. Where the workload does not catch errors, Jepsen makes all of them
     `:info`.
     """
-    unsure_type = "fail" if is_read else "info"
+    indefinite_type = "fail" if is_read else "info"
     match error:
         case Crashed():
             return Completion("info")
         case Malformed():
             return Completion("info", MALFORMED, str(error))
         case NoReply() if catches_errors:
-            return Completion(unsure_type, NET_TIMEOUT)
+            return Completion(indefinite_type, NET_TIMEOUT)
         case NoReply():
             return Completion("info", f"{INDETERMINATE_PREFIX}Client read timeout")
         case Refused():
@@ -169,13 +170,13 @@ def completion(error: Exception, is_read: bool, catches_errors: bool) -> Complet
             else:
                 problem = "an error must have a code, an integer; this one has none"
             if not catches_errors:
-                return Completion("info", _thrown(code, name, is_definite, reply), problem)
+                return Completion("info", _exception_text(code, name, is_definite, reply), problem)
             details = [Keyword(name), reply.get("text")]
-            return Completion("fail" if is_definite else unsure_type, details, problem)
+            return Completion("fail" if is_definite else indefinite_type, details, problem)
     raise error
 
 
-def _thrown(code: Any, name: str, is_definite: bool, body: Body) -> str:
+def _exception_text(code: Any, name: str, is_definite: bool, body: Body) -> str:
     """Returns the text of the exception that Maelstrom's client throws for an error."""
     exception = {
         "type": Keyword("rpc-error"),

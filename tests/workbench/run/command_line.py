@@ -13,7 +13,7 @@ from pathlib import Path
 
 from .arguments import MAX_NUMBER_CHARS, Parser, names_in, node_names, program
 from .nemesis import KILL_TARGETS, PARTITION_KINDS, SIMULATION_FAULTS
-from .options import DEFAULT_NODES, MAX_CLIENTS, Options, only_here, parser
+from .options import DEFAULT_NODES, MAX_CLIENTS, Options, bench_only_flags, parser
 from .workloads import WORKLOADS, description
 
 JAVA_ARGUMENTS = {".java": "{path}", ".jar": "-jar {path}", ".class": "-cp {folder} {name}"}
@@ -40,15 +40,15 @@ def parse(argv: Sequence[str]) -> Options:
     path = _binary(args.bin)
     node_count = args.node_count or len(args.nodes)
     concurrency = _concurrency(args, node_count)
-    _verify(args)
+    _check_combinations(args)
     notes: list[str] = args.notes
     if not any(word.startswith(("-w", "--workload")) for word in argv[:split]):
         notes.append(f"no -w: the workload is {args.workload}")
     per_node = WORKLOADS[args.workload].threads_per_node
     if not args.concurrency and per_node > 1:
         notes.append(f"no --concurrency: {args.workload} takes {per_node}n, {concurrency} clients")
-    if strays := _strays(argv[split + 1 :]):
-        notes.append(f"options of the test belong before --; the nodes get {', '.join(strays)}")
+    if misplaced := _misplaced_options(argv[split + 1 :]):
+        notes.append(f"options of the test belong before --; the nodes get {', '.join(misplaced)}")
     overrides = {
         "bin": path,
         "node_count": node_count,
@@ -64,9 +64,9 @@ def parse(argv: Sequence[str]) -> Options:
 
 
 def _parse_options(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
-    """Parses the words before `--`. Also returns those that are no options.
+    """Parses the words before `--`. Also returns the words that are not options.
 
-    The binary gets them, as in Maelstrom (maelstrom.core/add-args).
+    The binary gets those words, as in Maelstrom (maelstrom.core/add-args).
     """
     p = parser()
     for word in words:
@@ -77,7 +77,7 @@ def _parse_options(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]
                 f"{'-' if len(name) == 1 else '--'}{name}"
             )
     args, others = p.parse_known_args(words)
-    extras, others = jepsen().parse_known_args(others)
+    extras, others = _jepsen_parser().parse_known_args(others)
     if any(word.startswith("-") for word in others):
         p.error(f"unrecognized arguments: {' '.join(others)}")
     nodes = () if args.nodes is DEFAULT_NODES else args.nodes
@@ -87,13 +87,13 @@ def _parse_options(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]
     return args, others
 
 
-def _strays(words: Sequence[str]) -> list[str]:
+def _misplaced_options(words: Sequence[str]) -> list[str]:
     """Returns Maelstrom's options among the arguments for the binary.
 
-    The short ones, and those that only this bench has, are more likely meant for the binary.
+    Skips short options and the bench's own options, which are more likely meant for the binary.
     """
     all_flags = {name for action in parser()._actions for name in action.option_strings}
-    maelstrom_flags = all_flags - only_here()
+    maelstrom_flags = all_flags - bench_only_flags()
     flags = [word.split("=")[0] for word in words if word.startswith("--")]
     return [name for name in flags if name in maelstrom_flags]
 
@@ -125,7 +125,7 @@ def _binary(text: str) -> Path:
     return path
 
 
-def _verify(args: argparse.Namespace) -> None:
+def _check_combinations(args: argparse.Namespace) -> None:
     """Refuses options that need --simulate, and empty lists of what the nemesis may choose from."""
     faults = [name for name in args.nemesis if name in SIMULATION_FAULTS]
     if faults and not args.simulate:
@@ -155,7 +155,9 @@ def _concurrency(args: argparse.Namespace, node_count: int) -> int:
     per_node = WORKLOADS[args.workload].threads_per_node
     text = args.concurrency or f"{per_node}n"
     match = re.fullmatch(r"0*([1-9][0-9]*)(n?)", text)
-    clients = int(match[1][:MAX_NUMBER_CHARS]) * (node_count if match[2] else 1) if match else 0
+    clients = int(match[1][:MAX_NUMBER_CHARS]) if match else 0
+    if match and match[2] == "n":
+        clients *= node_count
     if not 1 <= clients <= MAX_CLIENTS:
         parser().error(
             "argument --concurrency: must be a whole number, and may end in n (a number for each "
@@ -171,7 +173,7 @@ def _concurrency(args: argparse.Namespace, node_count: int) -> int:
 
 
 @cache
-def jepsen() -> Parser:
+def _jepsen_parser() -> Parser:
     """Returns the parser of Jepsen's options that are accepted for its users, but not recorded."""
     p = Parser(prog=parser().prog, usage=parser().usage, add_help=False, allow_abbrev=False)
     p.add_argument("--nodes-file", type=names_in, default=())

@@ -29,12 +29,13 @@ class Console:
 
     def __init__(self, is_quiet: bool = False) -> None:
         self._is_quiet = is_quiet  # prints nothing
-        self.log: list[str] = []  # all lines, also those that are not shown
+        self.log: list[str] = []  # all lines, including the hidden ones
         self._out = sys.stdout  # a simulated node redirects sys.stdout during its turns
-        self._live = self._out.isatty() and os.environ.get("TERM") != "dumb"
-        self._colours = self._live and not os.environ.get("NO_COLOR")  # https://no-color.org
+        self._is_terminal = self._out.isatty() and os.environ.get("TERM") != "dumb"
+        # NO_COLOR: see https://no-color.org
+        self._has_colours = self._is_terminal and not os.environ.get("NO_COLOR")
         self._progress = ""
-        self.progress_interval = 0.2 if self._live else 5.0  # seconds
+        self.progress_interval = 0.2 if self._is_terminal else 5.0  # seconds
         self.lost: OSError | None = None
 
     def info(self, thread: str, text: str) -> None:
@@ -53,14 +54,14 @@ class Console:
         self.log.append(f"{text}\n")
         if not is_shown:
             return
-        if colour and self._colours:
+        if colour and self._has_colours:
             text = f"{colour}{text}\x1b[0m"
         clear = "\r\x1b[K" if self._progress else ""
-        self._write(f"{clear}{text}\n{self._progress}", flush=self._live)
+        self._write(f"{clear}{text}\n{self._progress}", flush=self._is_terminal)
 
     def progress(self, text: str) -> None:
         """Shows the progress; an empty text removes the line."""
-        if self._live:
+        if self._is_terminal:
             # A wider text would wrap into a second line that is never overwritten. The last column
             # stays free, because some terminals wrap as soon as it is filled.
             text = text[: shutil.get_terminal_size().columns - 1]
@@ -71,8 +72,8 @@ class Console:
             self.flush()
 
     def working(self, text: str) -> None:
-        """Shows on a terminal what is being done."""
-        if self._live:
+        """Shows the current activity in the progress line, on a terminal only."""
+        if self._is_terminal:
             self.progress(text)
 
     def flush(self) -> None:
@@ -100,7 +101,7 @@ class Progress:
 
     def __init__(self, record: Record) -> None:
         self._record = record
-        self._events_read = 0  # number of events that have been read
+        self._events_read = 0
         self._invocations: dict[int | str, Op] = {}  # invocations of the operations in progress
         self._completions: Counter[str] = Counter()  # completed operations by type
         self._latencies: deque[int] = deque(maxlen=LATENCY_WINDOW_OPS)  # latencies in ns

@@ -28,7 +28,7 @@ MAX_CLOCK_DRIFT = 0.04
 
 
 class Nodes(Protocol):
-    """The nodes, as far as faults strike them."""
+    """The part of a cluster that faults use."""
 
     network: Network
     node_ids: list[str]
@@ -42,57 +42,69 @@ class Nodes(Protocol):
 
 @dataclass
 class Nemesis:
-    """The settings of the faults, and those that are active.
+    """Starts and heals faults, and keeps track of the active ones.
 
-    `note(f, value)` records each step: first the request, then its result.
+    `record_op(f, value)` records each step: first the request, then its result.
     """
 
     cluster: Nodes
     random: random.Random
-    note: Callable[[str, Any], object]
+    record_op: Callable[[str, Any], object]
     interval: float  # mean time between two steps of a fault, in seconds
-    kinds: Sequence[str]  # of partitions
-    targets: Sequence[str]  # of kills
-    chances: Mapping[str, float]  # of "loss" and "duplicate", for each message
-    active: dict[str, str] = field(default_factory=dict)  # a short description of each fault
-    over: asyncio.Event = field(default_factory=asyncio.Event)  # set when the clients have stopped
+    kinds: Sequence[str]  # the kinds of partition to draw from
+    targets: Sequence[str]  # the kill targets to draw from
+    chances: Mapping[str, float]  # probability per message, for "loss" and "duplicate"
+    active: dict[str, str] = field(default_factory=dict)  # the label of each active fault
+    clients_done: asyncio.Event = field(default_factory=asyncio.Event)
 
-    async def come_and_go(self, name: str, end: float) -> None:
-        """Lets a fault come and go until this time, and then heals it.
+    async def cycle_fault(self, name: str, end: float) -> None:
+        """Starts and heals a fault in turns until `end`, and leaves the fault healed.
 
         The time between two steps is 0 to 2 intervals. As in jepsen.generator/stagger, the first
-        step has no delay. A fault lasts until the clients have stopped, as there.
+        step has no delay. As in Jepsen, the last fault lasts until the clients have stopped.
         """
         while now() < end:
             async with FAULTS[name](self):
                 moment = now() + self.random.uniform(0, 2 * self.interval)
-                await (until(moment) if moment < end else self.over.wait())
+                if moment < end:
+                    await until(moment)
+                else:
+                    await self.clients_done.wait()
             del self.active[name]
             moment = now() + self.random.uniform(0, 2 * self.interval)
             await until(min(moment, end))
 
     @property
-    def shown(self) -> str:
+    def summary(self) -> str:
         """Describes the active faults: "partition: majority, loss: 0.03"; "" for none."""
         return ", ".join(f"{name}: {label}" for name, label in self.active.items())
 
     def begin(self, name: str, label: str, request: Any, result: Any) -> None:
-        """Records that a fault has begun."""
+        """Marks a fault as active, and records the two events `start-<name>` in the history.
+
+        `name` is the fault's key in FAULTS, and `label` describes the fault in the progress line.
+        `request` is the value of the first event (what was asked for, such as :majority), and
+        `result` is the value of the second (what was done, such as the links that were cut).
+        """
         self.active[name] = label
-        self.note(f"start-{name}", request)
-        self.note(f"start-{name}", result)
+        self.record_op(f"start-{name}", request)
+        self.record_op(f"start-{name}", result)
 
     def end(self, name: str, result: Any = HEALED) -> None:
-        """Records that a fault has ended."""
-        self.note(f"stop-{name}", None)
-        self.note(f"stop-{name}", result)
+        """Records the two events `stop-<name>` in the history.
+
+        `name` is the fault's key in FAULTS. The first event has no value. `result` is the value of
+        the second (what was done, such as the nodes that were resumed).
+        """
+        self.record_op(f"stop-{name}", None)
+        self.record_op(f"stop-{name}", result)
 
 
 @asynccontextmanager
 async def partition(nemesis: Nemesis) -> AsyncIterator[None]:
     """Cuts links between nodes, by a partition of a random kind."""
     nodes, network = nemesis.cluster.node_ids, nemesis.cluster.network
-    # Less than a third of three nodes is none: Maelstrom then cuts nothing.
+    # With up to three nodes, minority-third isolates no node, so Maelstrom cuts nothing.
     kinds = [kind for kind in nemesis.kinds if kind != "minority-third" or len(nodes) > 3]
     kind = nemesis.random.choice(kinds or [*nemesis.kinds])
     cut = grudge(kind, nodes, nemesis.random)
@@ -105,8 +117,8 @@ async def partition(nemesis: Nemesis) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def at_random(name: str, nemesis: Nemesis) -> AsyncIterator[None]:
-    """Loses messages between nodes, or sends copies of them, each with a chance."""
+async def message_fault(name: str, nemesis: Nemesis) -> AsyncIterator[None]:
+    """Drops ("loss") or copies ("duplicate") random messages between nodes."""
     chance, chances = nemesis.chances[name], nemesis.cluster.network.chances
     chances[name] = chance
     nemesis.begin(name, f"{chance:g}", chance, chance)
@@ -117,7 +129,7 @@ async def at_random(name: str, nemesis: Nemesis) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def kill(nemesis: Nemesis) -> AsyncIterator[None]:
-    """Kills random nodes, as many as a random target says, and starts them again."""
+    """Kills random nodes, and restarts them. A random kill target decides how many."""
     cluster, target = nemesis.cluster, nemesis.random.choice([*nemesis.targets])
     count = target_size(target, len(cluster.node_ids))
     victims = sorted(nemesis.random.sample(cluster.node_ids, count))
@@ -163,8 +175,8 @@ async def clock(nemesis: Nemesis) -> AsyncIterator[None]:
 
 FAULTS: Mapping[str, Callable[[Nemesis], AbstractAsyncContextManager[None]]] = {
     "partition": partition,
-    "loss": partial(at_random, "loss"),
-    "duplicate": partial(at_random, "duplicate"),
+    "loss": partial(message_fault, "loss"),
+    "duplicate": partial(message_fault, "duplicate"),
     "pause": pause,
     "clock": clock,
     "kill": kill,
@@ -175,7 +187,7 @@ SIMULATION_FAULTS = ("clock",)
 def target_size(target: str, count: int) -> int:
     """Returns how many of `count` nodes a target selects (jepsen.nemesis.combined/db-nodes).
 
-    Jepsen's `minority` is one less than a majority. Of an even number it is half, of one node 0.
+    Jepsen's `minority` is one less than a majority. That is half of an even count, and 0 of 1.
     """
     return {"one": 1, "minority": count // 2, "majority": count // 2 + 1, "all": count}[target]
 

@@ -6,8 +6,8 @@
   first message of the queue. If a partition cuts its link *at that moment*, the message is lost.
   Otherwise the network waits until the message is due, delivers it, and takes the next one. All
   others wait meanwhile, clients' requests included, even those that are due earlier.
-- Services are servers that faults do not reach: a service cannot know a doubled request, so that
-  would spoil the test of a correct node.
+- Services are servers that faults do not reach: a service cannot detect a duplicated request, so
+  a duplicate could make a correct node fail.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ MAX_DUPLICATE_DELAY_SECONDS = 1.0
 WAKE_DELAY_RANGE_SECONDS = 0.0001, 0.0005  # until an idle simulated server gets a due message
 
 
-def draw_latency(mean: float, dist: str, part: float) -> float:
+def draw_latency(mean: float, dist: str, quantile: float) -> float:
     """Returns a latency in seconds, rounded down to whole milliseconds as in Maelstrom.
 
-    `mean` is in ms, `dist` names the distribution, and `part` of all latencies are lower.
+    `mean` is in ms, `dist` names the distribution, and `quantile` is from 0 to 1.
     """
     if dist == "uniform":
-        return int(2 * mean * part) / 1000
+        return int(2 * mean * quantile) / 1000
     if dist == "exponential":
-        return int(-mean * math.log(1 - part)) / 1000
+        return int(-mean * math.log(1 - quantile)) / 1000
     return int(mean) / 1000
 
 
@@ -50,7 +50,7 @@ class Inbox:
 
     receive: Receive | None = None  # takes the messages; None before the server's start
     queue: list[tuple[float, int, Message]] = field(default_factory=list)  # a heap by due time
-    delivery: asyncio.Handle | None = None  # the next one; None while the queue is empty
+    delivery: asyncio.Handle | None = None  # the next delivery; None while the queue is empty
 
 
 class Network:
@@ -59,25 +59,25 @@ class Network:
     - `cuts` are the links that are cut, by the name of the fault.
     - `chances` has the probabilities of "loss" and "duplicate", while these faults are active: that
       a message between nodes is lost, or that a copy follows it.
-    - `latency(part)` returns the latency in seconds that is higher than this part of all latencies.
-    - `watch` is called with "send", "recv", or what lost a message (the name of a fault, or "down"
-      if its receiver was dead), and the message.
+    - `latency(quantile)` returns that quantile of the latency distribution, in seconds.
+    - `on_event(event, message)` reports "send", "recv", or the cause of a loss: the name of a
+      fault, or "down" if the receiver was dead.
 
     With `is_independent`, a message is delivered when it is due, whatever else is in the queue. So
     more messages overtake each other than in Maelstrom.
 
     With `is_uneven`, nodes are at different distances.
 
-    With `is_simulated`, a server needs a moment to get what is due, as real processes do. Else
-    nothing could ever happen between its read and its write, and races would not show.
+    With `is_simulated`, an idle server gets a due message after a short delay, as real processes
+    do. Otherwise nothing could happen between a node's read and its write, and no race would show.
     """
 
     def __init__(
         self, latency: Callable[[float], float], seed: int,
-        watch: Callable[[str, Message], object], is_independent: bool = False,
+        on_event: Callable[[str, Message], object], is_independent: bool = False,
         is_simulated: bool = False, is_uneven: bool = False,
     ) -> None:  # fmt: skip
-        self._latency, self._seed, self._watch = latency, seed, watch
+        self._latency, self._seed, self._on_event = latency, seed, on_event
         self._is_independent, self._is_simulated = is_independent, is_simulated
         self._is_uneven = is_uneven
         self.cuts: dict[str, Grudge] = {}
@@ -86,8 +86,8 @@ class Network:
         self.closed: dict[str, str] = {}  # clients that have left, each with the reason
         self.services: set[str] = set()
         self._inboxes: dict[str, Inbox] = {}
-        self._ids, self._places = count(), count()
-        self._last: dict[str, tuple[int, int]] = {}  # by link: millisecond, and draws in it
+        self._ids, self._tie_breakers = count(), count()
+        self._draw_counts: dict[str, tuple[int, int]] = {}  # by link: (millisecond, draws in it)
 
     @property
     def servers(self) -> Collection[str]:
@@ -95,18 +95,18 @@ class Network:
         return self._inboxes.keys()
 
     def join(self, receive: Receive) -> str:
-        """Lets a client join the network. Returns its id."""
+        """Adds a client, and returns its id."""
         client_id = f"c{len(self.clients) + len(self.closed)}"
         self.clients[client_id] = receive
         return client_id
 
     def close_client(self, client_id: str, why: str) -> None:
-        """Lets a client leave the network. A node that answers it breaks the protocol."""
+        """Removes a client. A node that answers the client afterwards breaks the protocol."""
         del self.clients[client_id]
         self.closed[client_id] = why
 
     def expect(self, server: str) -> None:
-        """Lets a server join the network. Messages to it wait for its start."""
+        """Adds a server. Its messages are queued until `start`."""
         self._inboxes[server] = Inbox()
 
     def start(self, server: str, receive: Receive) -> None:
@@ -125,90 +125,90 @@ class Network:
         # In the order of Maelstrom's fields (maelstrom.net.message), for a node that needs it.
         id = next(self._ids)
         message = {"id": id, "src": src, "dest": dest, "body": body}
-        self._watch("send", message)
+        self._on_event("send", message)
         if receive := self.clients.get(dest):
-            self._hand_over(message, receive)
+            self._deliver_now(message, receive)
             return id
-        if self.chances:  # a rare fault should cost the others nothing
-            is_faulty = src in self._inboxes and self.services.isdisjoint((src, dest))
-            if is_faulty and self._draw(message) < self.chances.get("duplicate", 0):
+        if self.chances:  # skips these checks while neither fault is active
+            is_between_nodes = src in self._inboxes and self.services.isdisjoint((src, dest))
+            if is_between_nodes and self._draw(message) < self.chances.get("duplicate", 0):
                 copy = json.loads(json.dumps(message))  # a receiver may change its message
                 delay = MAX_DUPLICATE_DELAY_SECONDS * self._draw(message)
-                asyncio.get_running_loop().call_later(delay, self._queue, copy)
-            if is_faulty and self._draw(message) < self.chances.get("loss", 0):
-                self._watch("loss", message)
+                asyncio.get_running_loop().call_later(delay, self._enqueue, copy)
+            if is_between_nodes and self._draw(message) < self.chances.get("loss", 0):
+                self._on_event("loss", message)
                 return id
-        self._queue(message)
+        self._enqueue(message)
         return id
 
     def _draw(self, message: Message) -> float:
         """Draws a number from 0 to 1 for a message, by its link and the time alone.
 
-        So a test without some of its operations goes as before in all else.
+        So removing an operation from a test does not change the draws for other messages.
         """
         link, moment = f"{message['src']} {message['dest']}", int(now() * 1000)
-        last_moment, draws = self._last.get(link, (0, 0))
+        last_moment, draws = self._draw_counts.get(link, (0, 0))
         draws = draws + 1 if last_moment == moment else 0
-        self._last[link] = moment, draws
+        self._draw_counts[link] = moment, draws
         return chance(self._seed, link, moment, draws)
 
-    def _distance(self, message: Message) -> float:
+    def _latency_factor(self, message: Message) -> float:
         """Returns the factor of the latency between two servers, the same in both directions."""
         if not self._is_uneven:
             return 1.0
         ends = sorted((message["src"], message["dest"]))
         return MAX_LATENCY_FACTOR * chance(self._seed, "distance", *ends)
 
-    def _queue(self, message: Message) -> None:
+    def _enqueue(self, message: Message) -> None:
         due = now()
         if message["src"] in self._inboxes:
-            due += self._latency(self._draw(message)) * self._distance(message)
+            due += self._latency(self._draw(message)) * self._latency_factor(message)
         inbox = self._inboxes[message["dest"]]
-        heappush(inbox.queue, (due, next(self._places), message))
+        heappush(inbox.queue, (due, next(self._tie_breakers), message))
         if inbox.receive and not inbox.delivery:
             self._wake(inbox)
 
     def _wake(self, inbox: Inbox) -> None:
-        """Begins the deliveries to a server that has had nothing to do."""
+        """Schedules the next delivery to an idle server."""
         loop = asyncio.get_running_loop()
         if self._is_simulated and inbox.queue:
             least, most = WAKE_DELAY_RANGE_SECONDS
             moment = least + (most - least) * self._draw(inbox.queue[0][2])
-            inbox.delivery = loop.call_later(moment, self._deliver, inbox)
+            inbox.delivery = loop.call_later(moment, self._drain, inbox)
         else:
-            inbox.delivery = loop.call_soon(self._deliver, inbox)
+            inbox.delivery = loop.call_soon(self._drain, inbox)
 
-    def _deliver(self, inbox: Inbox, message: Message | None = None) -> None:
-        """Delivers a message that is due, and those behind it until one is not due."""
+    def _drain(self, inbox: Inbox, message: Message | None = None) -> None:
+        """Delivers `message`, if given, and then the queued messages until one is not yet due."""
         assert inbox.receive
         if message:
-            self._hand_over(message, inbox.receive)
+            self._deliver_now(message, inbox.receive)
         loop = asyncio.get_running_loop()
         while inbox.queue:
             due, _, message = heappop(inbox.queue)
             if self._is_independent:
-                loop.call_at(due, self._arrive, message, inbox.receive)
-            elif cut := self._cut(message):
-                self._watch(cut, message)
+                loop.call_at(due, self._deliver_unless_cut, message, inbox.receive)
+            elif cut := self._cutting_fault(message):
+                self._on_event(cut, message)
             elif due > loop.time():
-                inbox.delivery = loop.call_at(due, self._deliver, inbox, message)
+                inbox.delivery = loop.call_at(due, self._drain, inbox, message)
                 return
             else:
-                self._hand_over(message, inbox.receive)
+                self._deliver_now(message, inbox.receive)
         inbox.delivery = None
 
-    def _cut(self, message: Message) -> str:
+    def _cutting_fault(self, message: Message) -> str:
         """Names the fault that cuts a message's link; "" if none does."""
         src, dest = message["src"], message["dest"]
         return next((name for name, cut in self.cuts.items() if src in cut.get(dest, ())), "")
 
-    def _arrive(self, message: Message, receive: Receive) -> None:
-        if cut := self._cut(message):
-            self._watch(cut, message)
+    def _deliver_unless_cut(self, message: Message, receive: Receive) -> None:
+        if cut := self._cutting_fault(message):
+            self._on_event(cut, message)
         else:
-            self._hand_over(message, receive)
+            self._deliver_now(message, receive)
 
-    def _hand_over(self, message: Message, receive: Receive) -> None:
-        self._watch("recv", message)
+    def _deliver_now(self, message: Message, receive: Receive) -> None:
+        self._on_event("recv", message)
         if receive(message) is False:
-            self._watch("down", message)
+            self._on_event("down", message)

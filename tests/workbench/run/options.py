@@ -164,7 +164,7 @@ class Options(Settings):
 
     @property
     def node_ids(self) -> list[str]:
-        """The names of the nodes: `nodes`, or n0, n1, ... if it has not as many."""
+        """The names of the nodes: `nodes` if it has `node_count` names, else n0, n1, ..."""
         is_named = len(self.nodes) == self.node_count
         return [*self.nodes] if is_named else [f"n{number}" for number in range(self.node_count)]
 
@@ -179,7 +179,7 @@ class Options(Settings):
 
     @property
     def is_small(self) -> bool:
-        """Whether right nodes may serve none of the operations, since they are so few."""
+        """Whether the test has so few operations that correct nodes may refuse them all."""
         return self.small or bool(self.operations)
 
     @property
@@ -208,13 +208,13 @@ def parser() -> Parser:
     return p
 
 
-def only_here() -> set[str]:
+def bench_only_flags() -> set[str]:
     """Returns the options that the real Maelstrom does not have."""
     actions = [action for action in parser()._actions if str(action.help).startswith("*")]
     return {name for action in actions for name in action.option_strings}
 
 
-def numbered(options: Options, number: int) -> Options:
+def for_test_number(options: Options, number: int) -> Options:
     """Returns the options of the test with this number, from 0: each test has the next seed.
 
     The new command repeats only this test: if an option is given twice, the last one counts.

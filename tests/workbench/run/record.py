@@ -38,14 +38,14 @@ Value = TypeVar("Value")
 class Pipes:
     """The stdin and stdout of a process at a moment."""
 
-    deaf_since: int | None = None  # ns: something waits on stdin, and nothing was read since then
-    unended: int = 0  # bytes on stdout of a line without its end
-    rest: str = ""  # an excerpt of them
-    is_closed: bool = False  # stdout
+    deaf_since: int | None = None  # ns; last read of a node that leaves input unread, else None
+    unended: int = 0  # size in bytes of an unfinished line on stdout
+    rest: str = ""  # an excerpt of that line
+    is_closed: bool = False  # whether the node has closed stdout
 
     @classmethod
     def of(cls, deaf_since: int | None, rest: bytes, is_closed: bool) -> Pipes:
-        """A line without its end does not count if it is the beginning of a message."""
+        """Builds the state. Ignores an unfinished line with an open brace: more of it may come."""
         size = len(rest) if rest.count(b"{") <= rest.count(b"}") else 0
         excerpt = shorten(rest.decode(errors="replace"), MAX_EXCERPT_CHARS) if size else ""
         return cls(deaf_since, size, excerpt, is_closed)
@@ -64,15 +64,15 @@ class Unanswered:
 class Facts:
     """The data of a run that no other file holds. facts.json stores it with the options."""
 
-    unanswered: list[Unanswered] = field(default_factory=list)  # the first ones
+    unanswered: list[Unanswered] = field(default_factory=list)  # the first time-outs of the run
     live: dict[str, Finding] = field(default_factory=dict)  # found live, by topic
     judged: list[Finding] = field(default_factory=list)  # found by the checker
-    clients: list[str] = field(default_factory=list)  # by event of the history: who sends for it
+    clients: list[str] = field(default_factory=list)  # the client's id for each history event
     broken: str = ""  # the rule that a node has broken; the run is invalid then
     crash: str = ""  # why the run was aborted
-    cut_short: str = ""  # by the user: signal and time
-    start: int = 0  # ns: from then on operations may start
-    end: int = 0  # time of the end of the run
+    cut_short: str = ""  # the signal that interrupted the run, and when
+    start: int = 0  # ns; when operations may start
+    end: int = 0  # ns; when the run ended
     node: str = ""  # the node that ended the run, by a broken rule or with its process
 
     @property
@@ -94,7 +94,7 @@ class Call:
 
 
 class Index(Generic[Value]):
-    """A property of a record. It is computed once, and again if the run has gone on since."""
+    """A property of a record. It is cached until the history or the journal grows."""
 
     def __init__(self, compute: Callable[[Any], Value]) -> None:
         self._compute = compute
@@ -110,7 +110,7 @@ class Index(Generic[Value]):
 
 @dataclass(eq=False)
 class Record:
-    """All that is known of a run, and the files that have it."""
+    """All data of a run. A field's comment names the file that stores the field."""
 
     options: Options  # facts.json; None if another program made the run, which is not explained
     folder: Path
@@ -120,7 +120,7 @@ class Record:
     results: Results = field(default_factory=dict)  # results.edn
     faulty: dict[str, str] = field(default_factory=dict)  # files that cannot be read, and why
     # Kept in memory only, and in no file
-    steps: list[Step] = field(default_factory=list)  # the operations before the last ones
+    steps: list[Step] = field(default_factory=list)  # all operations but the final reads
     states: dict[str, State] = field(default_factory=dict)  # by node: its last reported state
     indexes: dict[Index[Any], tuple[Any, Any]] = field(default_factory=dict, init=False)
 
@@ -131,7 +131,7 @@ class Record:
             raise FileNotFoundError(2, "this is not the folder of a run, in store/", str(folder))
         faulty = dict[str, str]()
 
-        def part(name: str, read: Callable[[], Value], default: Value) -> Value:
+        def read_or_default(name: str, read: Callable[[], Value], default: Value) -> Value:
             try:
                 return read()
             except (OSError, ValueError) as error:
@@ -139,12 +139,12 @@ class Record:
                 return default
 
         nothing: Any = None
-        options, facts = part(FACTS_FILE, lambda: _facts(folder), (nothing, Facts()))
+        options, facts = read_or_default(FACTS_FILE, lambda: _facts(folder), (nothing, Facts()))
         path = folder / "results.edn"
-        results = part(path.name, lambda: edn.loads(path.read_text("utf-8")), nothing)
+        results = read_or_default(path.name, lambda: edn.loads(path.read_text("utf-8")), nothing)
         return cls(
-            options, folder, part("history.edn", lambda: history.read(folder), []),
-            part(journal.NAME, lambda: journal.read(folder), Journal()), facts,
+            options, folder, read_or_default("history.edn", lambda: history.read(folder), []),
+            read_or_default(journal.NAME, lambda: journal.read(folder), Journal()), facts,
             results if isinstance(results, dict) else {}, faulty=faulty,
         )  # fmt: skip
 
@@ -187,7 +187,7 @@ class Record:
         return valid if isinstance(valid, bool) else None
 
     def cause_or(self, severity: str) -> str:
-        """Returns the severity of a node's fault: "cause" in an invalid run, else this one."""
+        """Returns the severity of a node's fault: "cause" in an invalid run, else `severity`."""
         return "cause" if self.valid is False else severity
 
     def is_node(self, name: str) -> bool:
@@ -201,7 +201,7 @@ class Record:
         return frozenset(self.options.node_ids)
 
     def client_of(self, event: Op) -> str:
-        """Returns the name with which an operation's client sends."""
+        """Returns the id of the client that performed an operation."""
         return self.facts.clients[event.index]
 
     @Index
@@ -211,7 +211,7 @@ class Record:
 
     @Index
     def gap(self) -> tuple[float, float]:
-        """The time without messages: a long run's journal keeps the first and the last ones.
+        """The time span whose messages were dropped: a long run keeps only its first and last.
 
         Both ends are infinite if all messages were kept.
         """
@@ -238,8 +238,8 @@ class Record:
         for message in self.messages:
             if message.in_reply_to is not None or self.is_client(message.dest):
                 call = latest.get((message.dest, str(message.in_reply_to)))
-                is_good = self.is_node(message.dest) or type(message.in_reply_to) is int
-                if call and is_good and not call.reply:
+                has_valid_id = self.is_node(message.dest) or type(message.in_reply_to) is int
+                if call and has_valid_id and not call.reply:
                     call.reply = message
                 if message.msg_id is not None:
                     latest[message.src, str(message.msg_id)] = Call(message)

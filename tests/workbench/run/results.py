@@ -19,7 +19,7 @@ ABORTED_PREFIX = "The test was aborted: "
 
 
 def judge_run(record: Record) -> Verdict:
-    """Judges a run, and records that. It is valid if all parts of the results are valid.
+    """Judges a run, and records the results. A run is valid if all their parts are valid.
 
     A run is at best unknown if it was cut short, or if its analysis is interrupted.
     """
@@ -65,7 +65,7 @@ def judge_run(record: Record) -> Verdict:
 
 
 def stats(events: Sequence[Op], may_all_fail: Collection[str] = ()) -> Results:
-    """Counts operations, overall and by kind. One of each kind at least must be ok.
+    """Counts operations, overall and by kind. Each kind needs at least one ok operation.
 
     As in jepsen.tests.kafka (stats-checker), the kinds in `may_all_fail` do not matter.
     """
@@ -93,27 +93,28 @@ def availability(events: Sequence[Op], minimum: float | None) -> Results:
     """
     invocations = sum(op.type == "invoke" for op in events)
     fraction = sum(op.type == "ok" for op in events) / invocations if invocations else 1.0
-    is_enough = minimum is None or _single(fraction) >= minimum
-    return {VALID: is_enough, Keyword("ok-fraction"): _shortest(fraction)}
+    is_enough = minimum is None or _to_float32(fraction) >= minimum
+    return {VALID: is_enough, Keyword("ok-fraction"): _shortest_decimal(fraction)}
 
 
-def _single(number: float) -> float:
+def _to_float32(number: float) -> float:
     """Rounds a number to a 32-bit float."""
     return float(struct.unpack("f", struct.pack("f", number))[0])
 
 
-def _shortest(number: float) -> float:
+def _shortest_decimal(number: float) -> float:
     """Returns the shortest decimal that means the same 32-bit float, as Java prints it."""
-    single = _single(number)
+    single = _to_float32(number)
     forms = (float(f"{single:.{digits}g}") for digits in range(1, 10))
-    return next(form for form in forms if _single(form) == single)
+    return next(form for form in forms if _to_float32(form) == single)
 
 
 def net(record: Record) -> Results:
     """Counts messages between servers and with clients, in total and for each operation."""
     servers, clients = Counter[str](), Counter[str]()
     for (event, *ends), times in record.journal.traffic.items():
-        (clients if any(map(record.is_client, ends)) else servers)[event] += times
+        counts = clients if any(map(record.is_client, ends)) else servers
+        counts[event] += times
     invocations = sum(op.type == "invoke" for op in record.history)
 
     def traffic(counts: Counter[str], per_op: bool = True) -> dict[Keyword, Any]:
@@ -123,7 +124,7 @@ def net(record: Record) -> Results:
             Keyword("msg-count"): counts["send"],
         }
         if per_op and invocations:
-            entries[Keyword("msgs-per-op")] = _shortest(counts["send"] / invocations)
+            entries[Keyword("msgs-per-op")] = _shortest_decimal(counts["send"] / invocations)
         return entries
 
     return {

@@ -27,7 +27,7 @@ class Step(NamedTuple):
 
 
 def text(steps: Iterable[Step]) -> str:
-    """Writes operations as EDN."""
+    """Returns the operations as EDN text."""
     return " ".join(
         edn.dumps([round(step.time, TIME_DECIMALS), step.client, Keyword(step.f), step.value])
         for step in steps
@@ -35,7 +35,7 @@ def text(steps: Iterable[Step]) -> str:
 
 
 def steps(text: str) -> list[Step]:
-    """Reads operations. Raises ValueError if the text has something else."""
+    """Parses operations from EDN text. Raises ValueError for any other form."""
     operations = []
     for _, form in edn.numbered(text):
         match form:

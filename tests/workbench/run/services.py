@@ -44,8 +44,9 @@ def decide(
     if type == "write":
         return {"type": "write_ok"}, _change(entries, key, body.get("value"))
     if key not in entries:
-        create = type == "cas" and body.get("create_if_not_exists")
-        if create is None or create is False:  # Clojure takes all else for true
+        flag = body.get("create_if_not_exists")
+        may_create = flag is not None and flag is not False  # all else is true in Clojure
+        if type != "cas" or not may_create:
             return {"type": "error", "code": 20, "text": "key does not exist"}, {}
         return {"type": "cas_ok"}, {key: body.get("to")}
     if type == "read":
@@ -75,7 +76,7 @@ class LinKV:
 
 
 class SeqKV:
-    """A store that may answer from its past.
+    """A store that may answer from an old state.
 
     It numbers its states, and notes for each sender the number that the sender has reached. A
     request runs on a random state, from the sender's to the newest. If it changes nothing there,
@@ -86,22 +87,22 @@ class SeqKV:
     Maelstrom's store keeps 32 states, and counts back from the newest modulo 32. So it is not quite
     sequentially consistent: a sender that is further behind may see a new value, then an old one.
 
-    `is_slow` lets each read run on the oldest of these states. The last reads of a run do, so that
-    a node that does not ask for the newest value fails, and not only by chance.
+    `reads_oldest` makes each read run on the oldest state that its sender may see. It is set for
+    the final reads, so that a node that accepts stale values always fails, not only by chance.
     """
 
     def __init__(self, rng: random.Random) -> None:
-        self._rng, self.is_slow = rng, False
+        self._rng, self.reads_oldest = rng, False
         self._states = deque[Entries]([{}], maxlen=SEQ_KV_STATES)  # the newest is the last
         self._newest = 0  # number of the newest state
-        self._reached: dict[str, int] = {}  # number of a state, by sender; 0 if unset
+        self._reached: dict[str, int] = {}  # by sender: the latest state it saw; 0 if unset
 
     def handle(self, src: str, body: Body) -> Body:
         number = self._reached.get(src, 0)
-        if not (self.is_slow and body["type"] == "read"):
+        if not (self.reads_oldest and body["type"] == "read"):
             number = self._rng.randint(number, self._newest)
-        back = (self._newest - number) % SEQ_KV_STATES
-        reply, changes = decide(self._states[-1 - back], body)
+        age = (self._newest - number) % SEQ_KV_STATES
+        reply, changes = decide(self._states[-1 - age], body)
         if changes:
             newest = self._states[-1]
             reply, changes = decide(newest, body)
@@ -126,12 +127,12 @@ class LwwKV:
 
     def handle(self, src: str, body: Body) -> Body:
         replica = self._rng.choice(self._replicas)
-        reply, changes = decide(replica, {**body, "create_if_not_exists": False}, _bare)
+        reply, changes = decide(replica, {**body, "create_if_not_exists": False}, _clojure_str)
         replica.update(changes)
         return reply
 
 
-def _bare(value: Any) -> str:
+def _clojure_str(value: Any) -> str:
     """Writes a value as Clojure's `str` does: a string without quotes, null as nothing."""
     if value is None:
         return ""
@@ -171,7 +172,7 @@ def reply_of(name: str, service: Service, message: Message) -> Message | None:
 
 
 def connect(services: Mapping[str, Service], network: Network) -> None:
-    """Lets the services join the network, and answer there."""
+    """Adds the services to the network, where they answer requests."""
 
     def receive(name: str, service: Service, message: Message) -> None:
         if reply := reply_of(name, service, message):

@@ -42,9 +42,9 @@ MAX_LAG_SECONDS = 0.1  # operations that are overdue by more are skipped
 
 
 class Run:
-    """A test, which fills its record. The folder of the record has a folder node-logs.
+    """Runs one test and fills its record. The record's folder must contain a folder node-logs.
 
-    `beside()` runs beside the test, from the first operation on, and ends with it.
+    `beside()` is a background task: it starts with the first operation, and ends with the test.
     """
 
     def __init__(
@@ -55,12 +55,12 @@ class Run:
         self.console, self._beside = console or Console(is_quiet=True), beside
         self.workload = record.workload(dice(self.options.seed, "workload"), self.options)
         self._clients: dict[int, Client] = {}  # by thread; opened by its first operation
-        self._stale: dict[int, str] = {}  # by thread: why its client must be replaced
+        self._close_reasons: dict[int, str] = {}  # by thread: why its client must be replaced
         self._workers = [Worker(n, n) for n in range(self.options.concurrency)]
         self._logged_events = [
             event for event in ("send", "recv") if getattr(self.options, f"log_net_{event}")
         ]
-        self._busy: set[int] = set()  # threads of workers that do an operation
+        self._busy: set[int] = set()  # threads with an operation in flight
         self._op_ended = asyncio.Event()  # set when an operation ends
 
     def run(self) -> None:
@@ -82,7 +82,7 @@ class Run:
 
     @property
     def time(self) -> int:
-        """The time of the history, in ns. Messages and lines of logs have it, too."""
+        """The current time in ns, as recorded for events, messages and log lines."""
         return int(now() * SECOND)
 
     async def _main(self) -> None:
@@ -93,7 +93,7 @@ class Run:
         options, seed = self.options, self.options.seed
         latency = partial(draw_latency, options.latency, options.latency_dist)
         self.network = Network(
-            latency, seed, self._watch, options.independent_delivery,
+            latency, seed, self._log_message, options.independent_delivery,
             options.simulate, options.uneven,
         )  # fmt: skip
         self.advice = Advice(self.network, self.record)
@@ -103,7 +103,7 @@ class Run:
         self.services = Services(dice(seed, "services"))
         connect(self.services, self.network)
         self.nemesis = Nemesis(
-            self.cluster, dice(seed, "nemesis"), partial(self._note, "nemesis", "info"),
+            self.cluster, dice(seed, "nemesis"), partial(self._record_event, "nemesis", "info"),
             options.nemesis_interval, options.partition_kinds,
             options.kill_targets, {"loss": options.loss, "duplicate": options.duplicate},
         )  # fmt: skip
@@ -114,39 +114,41 @@ class Run:
             self.cluster.stop()
 
     async def _test(self) -> None:
-        """The whole test, in the order in which it happens."""
+        """Runs the phases of the test: setup, operations under faults, recovery, final reads."""
         await self.cluster.start()
         clients = [self._client(node_id) for node_id in self.options.node_ids]
         await self.tasks.run_all(map(self._set_up, clients))
         self._start_time, self.record.facts.start = now(), self.time
-        end = self._start_time + self.options.time_limit
+        time_limit = self.options.time_limit
+        end = self._start_time + time_limit
         steps = schedule.steps(self.options.operations)
-        faults = [self.tasks.start(self.nemesis.come_and_go(f, end)) for f in self.options.nemesis]
+        faults = [self.tasks.start(self.nemesis.cycle_fault(f, end)) for f in self.options.nemesis]
         self.tasks.start(self._report_progress(end))
         if self._beside:
             self.tasks.start(self._beside())
         if steps:
-            await self._follow([step for step in steps if step.time < self.options.time_limit])
+            await self._run_schedule([step for step in steps if step.time < time_limit])
             await until(end)
         else:
-            await self._operate(end)
-        self.nemesis.over.set()
+            await self._generate_operations(end)
+        self.nemesis.clients_done.set()
         await asyncio.gather(*faults)
         if steps:
-            await self._follow([step for step in steps if step.time >= self.options.time_limit])
+            await self._run_schedule([step for step in steps if step.time >= time_limit])
         elif faults and self.options.rate:
-            # In Maelstrom, a node that was killed may never be asked again, and so be right.
-            self._begin(len(self._workers))
-            await self._rest()
+            # One more round after the faults: in Maelstrom, a node that lost data in a kill may
+            # pass because no client asks it again.
+            self._start_operations(len(self._workers))
+            await self._wait_until_idle()
         if self.workload.final_operation:
             self.console.progress("")
             self.console.info("workbench", "Waiting for recovery...")
             self.console.flush()
             await asyncio.sleep(self.options.recovery)
-            self.services.seq_kv.is_slow = self.workload.final_operation == "read"
+            self.services.seq_kv.reads_oldest = self.workload.final_operation == "read"
             await self.workload.finish([partial(self._perform, worker) for worker in self._workers])
 
-    def _watch(self, event: str, message: Message) -> None:
+    def _log_message(self, event: str, message: Message) -> None:
         self.record.journal.log(event, message, self.time)
         if event in self._logged_events:
             self.console.info("net", f":{event} {shown(message)}")
@@ -161,16 +163,16 @@ class Run:
         try:
             await self.workload.set_up(client, self.options.node_ids)
         except (NoReply, Refused, Malformed) as error:
-            raise Aborted(advice.no_start(client, error), client.node_id) from error
+            raise Aborted(advice.describe_failed_start(client, error), client.node_id) from error
 
-    async def _operate(self, end: float) -> None:
-        """Starts operations until this time, and waits until all have ended.
+    async def _generate_operations(self, end: float) -> None:
+        """Starts random operations until `end`, and waits until all have completed.
 
         Time is divided into slots of 1/rate seconds, one for each operation, which starts at a
         random moment of its slot. A late operation does not delay the next ones.
 
-        In Maelstrom, requests overlap by chance, and only then a race between nodes shows. Here a
-        third of the operations start together, one on each client if there are enough slots.
+        A race between nodes shows only if requests overlap, which Maelstrom leaves to chance. Here
+        a third of the operations start together, one on each client if there are enough slots.
         """
         rng, slot, rate = dice(self.options.seed, "schedule"), now(), self.options.rate
         groups = len(self._workers) // self.workload.threads_per_node
@@ -183,17 +185,17 @@ class Run:
             if moment >= end:
                 break
             await until(moment)
-            if len(self._busy) == len(self._workers):  # wait for one, but not beyond the end
+            if len(self._busy) == len(self._workers):  # wait for a free worker, at most until `end`
                 timer = asyncio.get_running_loop().call_at(end, self._op_ended.set)
                 await self._wait_for_op()
                 timer.cancel()
             if now() < end:
-                self._begin(count)
+                self._start_operations(count)
         await until(end)
-        await self._rest()
+        await self._wait_until_idle()
 
-    async def _follow(self, steps: Sequence[Step]) -> None:
-        """Does these operations. Each client does its share in order."""
+    async def _run_schedule(self, steps: Sequence[Step]) -> None:
+        """Performs the operations of --operations. Each client performs its own in order."""
 
         async def do(worker: Worker) -> None:
             for step in steps:
@@ -202,28 +204,28 @@ class Run:
                     try:
                         if not self.workload.knows(step.f):
                             raise LookupError
-                        await self._do(Next(worker, step.f, step.value))
+                        await self._perform_step(Next(worker, step.f, step.value))
                     except (AttributeError, LookupError, TypeError, ValueError) as error:
                         why = f"{self.options.workload} has no operation {schedule.text([step])}"
                         raise Aborted(f"--operations: {why}") from error
 
         await self.tasks.run_all(map(do, self._workers))
 
-    async def _do(self, operation: Next) -> None:
-        """Does an operation that can be repeated."""
+    async def _perform_step(self, operation: Next) -> None:
+        """Performs an operation, and records it as a step that --operations can replay."""
         worker, f, value, _ = operation
         self.record.steps.append(Step(now() - self._start_time, worker.thread, f, value))
         await self._perform(*operation)
 
-    def _begin(self, count: int) -> None:
-        """Starts so many operations, if there are free workers that can do them."""
+    def _start_operations(self, count: int) -> None:
+        """Starts up to `count` operations, as far as suitable workers are free."""
         for _ in range(count):
             free = [worker for worker in self._workers if worker.thread not in self._busy]
             if free and (operation := self.workload.next(free, self._workers, now())):
                 self._busy.add(operation.worker.thread)
-                self.tasks.start(self._do(operation))
+                self.tasks.start(self._perform_step(operation))
 
-    async def _rest(self) -> None:
+    async def _wait_until_idle(self) -> None:
         """Waits until all operations have ended."""
         while self._busy:
             await self._wait_for_op()
@@ -235,32 +237,32 @@ class Run:
     async def _perform(
         self, worker: Worker, f: str, value: Any = None, extras: Extras | None = None
     ) -> Op:
-        """Does an operation, and records its invocation and its completion."""
+        """Performs an operation, and records its invocation and completion. Returns the latter."""
         process, client = worker.process, self._client_of(worker)
-        self._note(process, "invoke", f, value, extras=extras)
+        self._record_event(process, "invoke", f, value, extras=extras)
         try:
             result = await getattr(self.workload, f)(client, value)
         except (NoReply, Refused, Malformed, Crashed) as error:
             outcome = completion(error, f in self.workload.reads, self.workload.catches_errors)
             if outcome.problem:
                 self.advice.malformed(client, f, value, outcome.problem)
-            op = self._note(process, outcome.type, f, value, outcome.error, extras)
+            op = self._record_event(process, outcome.type, f, value, outcome.error, extras)
             if outcome.type == "info":  # it may still take effect, so a new process continues
                 worker.process += len(self._workers)
                 if not self.workload.reuses_clients:
                     is_timeout = isinstance(error, NoReply)
                     why = "its time-out" if is_timeout else "its operation had ended unknown"
-                    self._stale[worker.thread] = why
+                    self._close_reasons[worker.thread] = why
         else:
-            op = self._note(process, "ok", f, result, extras=extras)
+            op = self._record_event(process, "ok", f, result, extras=extras)
         self._busy.discard(worker.thread)
         self._op_ended.set()
         return op
 
     def _client_of(self, worker: Worker) -> Client:
-        """Returns a thread's client. Opens it for the first operation, and in place of another."""
+        """Returns a worker's client. Opens a new client if the worker has none, or a stale one."""
         thread = worker.thread
-        if why := self._stale.pop(thread, None):
+        if why := self._close_reasons.pop(thread, None):
             self.network.close_client(self._clients.pop(thread).client_id, why)
         if thread not in self._clients:
             self._clients[thread] = self._client(self.options.node_of(worker.process))
@@ -269,14 +271,14 @@ class Run:
     def _on_timeout(self, client: Client) -> None:
         """Records the circumstances of a request that gets no reply.
 
-        A node that starts again has lost the requests that it had before.
+        Skips the requests to a restarting node, which has lost them in the kill.
         """
         is_lost = client.node_id in self.cluster.starting and client.request["type"] != "init"
         timeouts = self.record.facts.unanswered
         if not is_lost and len(timeouts) < MAX_RECORDED_TIMEOUTS:
             timeouts.append(Unanswered(self.time, client.request_id, self.cluster.pipes()))
 
-    def _note(
+    def _record_event(
         self, process: int | str, type: str, f: str, value: Any, error: Any = None,
         extras: Extras | None = None,
     ) -> Op:  # fmt: skip
@@ -285,7 +287,7 @@ class Run:
         worker = process if isinstance(process, str) else process % len(self._workers)
         client = self._clients.get(worker) if isinstance(worker, int) else None
         self.record.facts.clients.append(client.client_id if client else "")
-        self.record.history.append(op)  # last, for those who read the record meanwhile
+        self.record.history.append(op)  # last, so that a concurrent reader finds the client
         if self.options.shows_operations:
             self.console.op(worker, op)
         return op
@@ -293,11 +295,11 @@ class Run:
     # Progress
 
     async def _report_progress(self, end: float) -> None:
-        """Shows how the run goes. This task only reads."""
+        """Shows the progress line until `end`. Aborts the run if stdout fails."""
         progress = Progress(self.record)
         while now() < end:
             if self.console.lost:  # nobody can read the output any more
                 raise Aborted(f"stdout cannot be written to: {self.console.lost.strerror}")
             time = int((now() - end + self.options.time_limit) * SECOND)
-            self.console.progress(progress.line(time, self.nemesis.shown))
+            self.console.progress(progress.line(time, self.nemesis.summary))
             await asyncio.sleep(self.console.progress_interval)

@@ -28,10 +28,10 @@ from ...files import edn, tracebacks
 from ...files.finding import Finding
 from ...files.history import shorten
 from ...files.journal import Message, shown
-from ..client import Client, Malformed, renamed
+from ..client import Client, Malformed, spelling_hint
 from ..network import Network
 from ..record import Record
-from ..workloads import wanted
+from ..workloads import describe_expected_reply
 
 MAX_STDERR_LINES = 10  # shown if a node exits and its stderr has no recognised error
 UNKNOWN_DEST_TEXT = "there is no node or client"
@@ -78,7 +78,7 @@ class Advice:
                 raise ValueError("it does not begin with {")
             message, end = _DECODER.raw_decode(text)
         except (ValueError, RecursionError) as error:
-            raise Broken(f"{node_id} printed {_not_json(line, error)}", node_id) from error
+            raise Broken(f"{node_id} printed {_describe_non_json(line, error)}", node_id) from error
         if rest := text[end:].strip():  # as in Maelstrom (maelstrom.process/parse-msg)
             self.remark(
                 node_id, f"{node_id} rest",
@@ -86,48 +86,51 @@ class Advice:
                 f"{excerpt(rest.encode())}\nprint one message a line: end each with a newline",
             )  # fmt: skip
         problem = self._problem(node_id, message)
-        # Counting is fast, and rules out nearly all messages.
-        if not problem and line.count(b"[") + line.count(b"{") > MAX_DEPTH < _depth(message):
+        bracket_count = line.count(b"[") + line.count(b"{")  # a fast upper bound of the depth
+        if not problem and bracket_count > MAX_DEPTH and _depth(message) > MAX_DEPTH:
             problem = f"it is nested deeper than {MAX_DEPTH}"
         if problem:
             why = f"{node_id} sent a malformed message: {problem}: {excerpt(line)}"
             raise Broken(why, node_id)
         assert isinstance(message, dict)
-        if after := self._network.closed.get(message["dest"]):
-            if after == HAD_INIT and message["body"].get("type") == "init_ok":
+        if close_reason := self._network.closed.get(message["dest"]):
+            if close_reason == HAD_INIT and message["body"].get("type") == "init_ok":
                 self.remark(
                     node_id, "init_ok",
                     f"{node_id} answered init twice, perhaps because its library answers it, too: "
                     "the real Maelstrom ignores a node whose second init_ok comes late",
                 )  # fmt: skip
                 return None
-            if after == HAD_INIT or node_id not in self.paused:
-                raise Broken(self._too_late(node_id, message, after, line))
+            if close_reason == HAD_INIT or node_id not in self.paused:
+                raise Broken(self._describe_late_reply(node_id, message, close_reason, line))
             self.remark(
                 node_id, "late",
-                f"{node_id} was paused, and answered {message['dest']} after {after}. Here that is "
-                "no fault. The real Maelstrom ignores such a node from then on, so its verdict may "
-                "differ",
+                f"{node_id} was paused, and answered {message['dest']} after {close_reason}. "
+                "Here that is no fault. The real Maelstrom ignores such a node from then on, so "
+                "its verdict may differ",
                 "note",
             )  # fmt: skip
             return None
         if message["src"] != node_id:
-            names = "name, as src" + ", and the client as dest" * (message["dest"] == node_id)
+            dest_hint = ", and the client as dest" if message["dest"] == node_id else ""
             self.remark(
                 node_id, f"{node_id} src",
                 f"{node_id} sent a message as {message['src']}, which skips the network's latency "
-                f"and partitions: {excerpt(line)}\nwrite {shown(node_id)}, its own {names}",
+                f"and partitions: {excerpt(line)}\n"
+                f"write {shown(node_id)}, its own name, as src{dest_hint}",
             )  # fmt: skip
         return message
 
-    def _too_late(self, node_id: str, message: Message, after: str, line: bytes) -> str:
-        """Says that a client has left the network when a message comes for it."""
+    def _describe_late_reply(
+        self, node_id: str, message: Message, close_reason: str, line: bytes
+    ) -> str:
+        """Returns the error text for a message to a client that has left the network."""
         dest, advice = message["dest"], "reply to each request only once, and before its time-out"
-        if after == HAD_INIT:
+        if close_reason == HAD_INIT:
             advice = f"a reply goes to the src of its request; {dest} sent only the init"
         return (
-            f"{node_id} answered {dest} after {after}: the real Maelstrom ignores {node_id} from "
-            f"then on: {excerpt(line)}\n{advice}"
+            f"{node_id} answered {dest} after {close_reason}: the real Maelstrom ignores {node_id} "
+            f"from then on: {excerpt(line)}\n{advice}"
         )
 
     def _problem(self, node_id: str, message: Any) -> str:
@@ -137,7 +140,7 @@ class Advice:
             return "it must be a JSON object"
         if missing_keys := [key for key in ("src", "dest", "body") if key not in message]:
             names = " and ".join(map(shown, missing_keys))
-            why = f"it lacks {names}{renamed(missing_keys, message)}"
+            why = f"it lacks {names}{spelling_hint(missing_keys, message)}"
             hint = '"type" and "in_reply_to" belong in its body'
             return f"{why}; {hint}" if "type" in message else why
         src, dest, id = message["src"], message["dest"], message.get("id", 0)
@@ -148,8 +151,9 @@ class Advice:
         if not isinstance(message["body"], dict):
             return f"body must be an object, not {shown(message['body'])}"
         if extra_keys := sorted(message.keys() - MESSAGE_KEYS):
-            names = f"field{'s' * (len(extra_keys) > 1)} {', '.join(map(shown, extra_keys))}"
-            return f"remove the {names} from the message, beside its body"
+            noun = "fields" if len(extra_keys) > 1 else "field"
+            names = ", ".join(map(shown, extra_keys))
+            return f"remove the {noun} {names} from the message, beside its body"
         if type(id) is not int:
             return f"id must be an integer, not {shown(id)}"
         if src != node_id and src not in network.servers and src not in network.clients:
@@ -174,39 +178,40 @@ class Advice:
         )  # fmt: skip
 
 
-def no_start(client: Client, error: Exception) -> str:
-    """Says that a node did not answer its init, or the workload's first request, as it must."""
+def describe_failed_start(client: Client, error: Exception) -> str:
+    """Returns the error text for a missing or wrong reply to init or to the setup request."""
     node_id, type = client.node_id, client.request["type"]
     if not client.reply:
         text = f"{node_id} did not answer {type} within {client.timeout:g} s"
         # If that is an init, explain.requests tells more.
         if type != "init":
-            text += f"\n{wanted(client.request)}"
+            text += f"\n{describe_expected_reply(client.request)}"
         return text
     why = error if isinstance(error, Malformed) else f'its type must be "{type}_ok"'
     return (
         f"{node_id} sent a malformed reply to {type}: {why}: {shown(client.reply)}\n"
-        f"{wanted(client.request)}"
+        f"{describe_expected_reply(client.request)}"
     )
 
 
 # Processes
 
 
-def ended(node_id: str, status: int, last_words: Sequence[str], binary: str) -> str:
+def describe_exit(node_id: str, status: int, last_words: Sequence[str], binary: str) -> str:
     """Says how a process has ended by itself: with its last error on stderr, or its last lines."""
     names = {number.value: number.name for number in signal.Signals}
     how = f"exit status {status}" if status >= 0 else names.get(-status, f"signal {-status}")
     how = CLEAN_EXIT_TEXT if status == 0 else how
     lines = [shorten(line, MAX_EXCERPT_CHARS) for line in last_words[-MAX_STDERR_LINES:]]
     stderr = " and no line on stderr"
-    if failure := next(reversed([*tracebacks.failures(last_words)]), None):
+    if failures := [*tracebacks.failures(last_words)]:
+        failure = failures[-1]
         stderr = f"; its last error on stderr:\n    {shorten(failure.error, MAX_EXCERPT_CHARS)}"
         stderr += f"\n    at {failure.place}" if failure.place else ""
     elif last_words:
         stderr = "; its last lines on stderr:" + "".join(f"\n    {line}" for line in lines)
-    hint = _crlf(binary) if status == NOT_FOUND_STATUS else ""
-    hint = hint or _elsewhere(lines, Path(binary).parent)
+    hint = _crlf_hint(binary) if status == NOT_FOUND_STATUS else ""
+    hint = hint or _missing_file_hint(lines, Path(binary).parent)
     if any(line.endswith("No module named 'node'") for line in lines):
         library = Path(node.__file__).resolve()
         hint = (
@@ -223,16 +228,18 @@ def ended(node_id: str, status: int, last_words: Sequence[str], binary: str) -> 
     return f"{text}\n{binary}: {hint}" if hint else text
 
 
-def _elsewhere(lines: Sequence[str], program_dir: Path) -> str:
-    """Says that a file which a node did not find is where the user is, or beside the program.
+def _missing_file_hint(lines: Sequence[str], program_dir: Path) -> str:
+    """Returns a hint if stderr names a file that is beside the program or in the user's folder.
 
-    Returns "" if the lines name no such file. They may also name the user's code, as main.go:12.
+    Returns "" otherwise. A source position such as main.go:12 does not count as a file name.
     """
     temp_dir = tempfile.gettempdir()
     for word in re.split(r"[\s'\"`()]+|:(?!\d)", "\n".join(lines)):
         name = word.removeprefix(f"{temp_dir}/")  # some runtimes complete the path
         is_path = re.search(r"[./]\w", name) and not name.startswith("/")
-        for folder in (program_dir, Path.cwd()) if is_path else ():
+        if not is_path:
+            continue
+        for folder in (program_dir, Path.cwd()):
             if os.path.exists(folder / name) and not os.path.exists(f"{temp_dir}/{name}"):
                 return (
                     f"{name} is in {folder}, but nodes run in {temp_dir}, as in the real "
@@ -241,10 +248,10 @@ def _elsewhere(lines: Sequence[str], program_dir: Path) -> str:
     return ""
 
 
-def not_runnable(binary: str, error: OSError) -> str:
+def describe_exec_error(binary: str, error: OSError) -> str:
     """Returns why a file cannot be run."""
     if error.errno == errno.ENOENT:
-        return _crlf(binary) or (
+        return _crlf_hint(binary) or (
             "the interpreter in its first line, or the loader of a compiled program, does not exist"
         )
     if error.errno == errno.ENOEXEC:
@@ -258,8 +265,8 @@ def not_runnable(binary: str, error: OSError) -> str:
     return error.strerror or str(error)
 
 
-def _crlf(binary: str) -> str:
-    """Says that a script has the line ends of Windows; "" if it has not."""
+def _crlf_hint(binary: str) -> str:
+    """Returns a hint if a script has the line ends of Windows; "" otherwise."""
     with suppress(OSError), open(binary, "rb") as file:
         first_line = file.readline(MAX_EXCERPT_CHARS)
         if first_line.startswith(b"#!") and first_line.endswith(b"\r\n"):
@@ -284,7 +291,7 @@ NOT_FINITE_SUFFIX = " is not a finite number"
 ONE_PER_LINE_ADVICE = "print one message a line on stdout, and everything else on stderr"
 
 
-def _not_json(line: bytes, error: Exception) -> str:
+def _describe_non_json(line: bytes, error: Exception) -> str:
     """Says why a line on stdout is no message, and what to print instead."""
     start = line.strip()
     if not start:

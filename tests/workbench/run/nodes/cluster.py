@@ -27,12 +27,12 @@ MAX_START_DELAY_SECONDS = 0.04
 EXIT_POLL_SECONDS = 0.1
 
 
-class Starter(Client):
-    """Sends a node its init. It leaves the network with the reply, before a second one can come."""
+class InitClient(Client):
+    """Sends a node its init. Leaves the network at the first reply, so a second one is noticed."""
 
     def _receive(self, message: Message) -> None:
         super()._receive(message)
-        if self._waiting and self._waiting.done():
+        if self._pending_reply and self._pending_reply.done():
             self._network.close_client(self.client_id, advice.HAD_INIT)
 
 
@@ -52,7 +52,7 @@ class Cluster:
         self.nodes: dict[str, Process | SimulatedNode] = {}
         self._options, self._advice, self._tasks = options, advice, tasks
         self._console, self._on_timeout = console, on_timeout
-        # None: the nodes are no processes
+        # Simulated nodes are not processes, and need no guard.
         self._guard = None if options.simulate else guard()
         args = [word.replace("{run}", str(folder)) for word in options.args]
         command = [str(options.bin), *args]
@@ -94,13 +94,13 @@ class Cluster:
         # This empties the node's queue. A kill must not: a simulated one strikes at a later step of
         # the node, which may need its messages for that.
         self.network.start(node_id, node.receive)
-        client = Starter(node_id, self.network, INIT_TIMEOUT_SECONDS, self._on_timeout)
+        client = InitClient(node_id, self.network, INIT_TIMEOUT_SECONDS, self._on_timeout)
         try:
             reply = await client.ask("init", {"node_id": node_id, "node_ids": self.node_ids})
             if reply.get("type") != "init_ok":  # any other fields are fine, as in Maelstrom
                 raise Malformed('its type must be "init_ok"')
         except (NoReply, Refused, Malformed) as error:
-            raise Aborted(advice.no_start(client, error), node_id) from error
+            raise Aborted(advice.describe_failed_start(client, error), node_id) from error
         self.starting.discard(node_id)
 
     async def kill(self, node_id: str) -> None:
@@ -109,12 +109,13 @@ class Cluster:
         self._states.pop(node_id, None)
 
     def pause(self, node_id: str) -> bool:
-        """Pauses a node, unless it waits for its init: the real nemesis waits for init_ok."""
-        if node_id not in self.starting:
-            self._advice.paused.add(node_id)
-            self.nodes[node_id].pause()
-            self.nodes[node_id].log.mark("paused")
-        return node_id not in self.starting
+        """Pauses a node. Returns False for a starting node: the real nemesis waits for init_ok."""
+        if node_id in self.starting:
+            return False
+        self._advice.paused.add(node_id)
+        self.nodes[node_id].pause()
+        self.nodes[node_id].log.mark("paused")
+        return True
 
     def resume(self, node_id: str) -> None:
         self.nodes[node_id].resume()
@@ -127,7 +128,7 @@ class Cluster:
         node.set_rate(rate)
 
     def pipes(self) -> dict[str, Pipes]:
-        """The state of the nodes' pipes. A simulated node has none, and reads all at once."""
+        """Returns the state of each node's pipes. A simulated node has no pipes, and no backlog."""
         return {
             name: node.pipes if isinstance(node, Process) else Pipes()
             for name, node in self.nodes.items()
@@ -138,7 +139,7 @@ class Cluster:
             await asyncio.sleep(EXIT_POLL_SECONDS)
             for node in self.nodes.values():
                 if isinstance(node, Process):
-                    node.check()
+                    node.abort_if_exited()
 
     def _on_stdout(self, node_id: str, line: bytes) -> None:
         if message := self._advice.parse(node_id, line):

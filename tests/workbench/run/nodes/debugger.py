@@ -21,7 +21,7 @@ from typing import Any
 
 from ...clock import Interrupted, now
 from .program import replaced
-from .virtual_node import Stepped, VirtualNode
+from .virtual_node import HandlerThread, VirtualNode
 
 
 class Variables:
@@ -36,12 +36,14 @@ class Variables:
         while functions:
             function = functions.popleft()
             seen_ids.add(id(function))
-            if hasattr(owner := getattr(function, "__self__", None), name):
+            owner = getattr(function, "__self__", None)
+            if hasattr(owner, name):
                 return getattr(owner, name)
             closure = inspect.getclosurevars(function).nonlocals
-            if name in (names := {**getattr(function, "__globals__", {}), **closure}):
-                return names[name]
-            # Other functions that it calls may see more.
+            variables = {**getattr(function, "__globals__", {}), **closure}
+            if name in variables:
+                return variables[name]
+            # Search the functions in the closure, too: they may see other variables.
             functions += [value for value in closure.values()
                           if inspect.isroutine(value) and id(value) not in seen_ids]  # fmt: skip
         raise AttributeError(f"no function of this node sees {name}, or the node is dead")
@@ -50,37 +52,39 @@ class Variables:
 class Debugger(pdb.Pdb):
     """Uses the terminal, although a node has replaced sys.stdout. `folder` holds the program."""
 
-    ended: object = None  # the loop of the run that the user has ended
+    quit_loop: object = None  # the loop of the run that the user has ended
 
     def __init__(self, folder: str, machines: Mapping[str, Any]) -> None:
         super().__init__(nosigint=True, skip=["node", "workbench.*"])
         self.stdin, self.stdout = sys.__stdin__, sys.__stdout__  # type: ignore[assignment]
         self._folder, self._machines = folder, machines
-        self._place: tuple[list[str], float] = ([], 0)  # the nodes that stood here last, and when
+        self._last_stop: tuple[list[str], float] = ([], 0)  # node ids and time
 
     def interaction(self, *where: Any) -> None:
         loop = asyncio.get_running_loop()
-        if Debugger.ended is loop:  # other nodes may reach a breakpoint before the run has ended
+        if Debugger.quit_loop is loop:  # other nodes may reach a breakpoint before the run ends
             self.set_continue()  # else the thread would stay traced, and its turns have no limit
             return
-        thread = Stepped.threads.get(threading.get_ident())
+        thread = HandlerThread.threads.get(threading.get_ident())
         nodes = {name: machine.node for name, machine in self._machines.items()}
-        node_ids = [name for name, node in nodes.items() if node and
-                (node is thread.node if thread else node._turn_of)]  # fmt: skip
-        with self._at_rest(thread, {name: Variables(node) for name, node in nodes.items()}):
-            if self._place != (node_ids, now()):
-                self._place = node_ids, now()
+        if thread:
+            node_ids = [name for name, node in nodes.items() if node is thread.node]
+        else:
+            node_ids = [name for name, node in nodes.items() if node and node._turn_of]
+        with self._suspend_limits(thread, {name: Variables(node) for name, node in nodes.items()}):
+            if self._last_stop != (node_ids, now()):
+                self._last_stop = node_ids, now()
                 self.message(
                     f"\n{' '.join(node_ids)} at {now():.6f} s. c continues, q ends the run, "
                     f"p nodes[{min(nodes)!r}].NAME shows a variable of a node"
                 )
             super().interaction(*where)
-        if Debugger.ended is loop:
+        if Debugger.quit_loop is loop:
             end = Interrupted("the user at a breakpoint")  # as Ctrl-C does: the results are written
             loop.call_exception_handler({"exception": end})
 
     def do_quit(self, arg: str) -> bool | None:
-        Debugger.ended = asyncio.get_running_loop()
+        Debugger.quit_loop = asyncio.get_running_loop()
         return self.do_continue(arg)
 
     do_q = do_exit = do_EOF = do_quit
@@ -89,8 +93,10 @@ class Debugger(pdb.Pdb):
         return frame.f_code.co_filename.startswith(self._folder) and super().stop_here(frame)
 
     @contextmanager
-    def _at_rest(self, thread: Stepped | None, nodes: dict[str, Variables]) -> Iterator[None]:
-        """Gives the user time: no turn takes too long, and Ctrl-C ends only a command."""
+    def _suspend_limits(
+        self, thread: HandlerThread | None, nodes: dict[str, Variables]
+    ) -> Iterator[None]:
+        """Suspends the time limits of a turn at the prompt, and lets Ctrl-C end only a command."""
         timer = signal.setitimer(signal.ITIMER_REAL, 0)
         if thread:
             thread.is_debugged = True

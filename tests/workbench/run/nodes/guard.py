@@ -8,9 +8,9 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-# A line with the number of a process group adds it, a second one takes it away. The pipe ends with
-# the last process that holds it. So this waits for a child that is still between fork and exec: it
-# holds the pipe until it has joined, and runs its program.
+# The script reads ids of process groups: the first line with an id adds the group, the second
+# removes it. Stdin ends when no process holds the pipe any more. A child between fork and exec
+# still holds the pipe, so the script cannot miss a child that has yet to join.
 GUARD_SCRIPT = """
 import os, sys
 groups = set()
@@ -28,9 +28,9 @@ for folder in sys.argv[1:]:
 
 
 class Guard:
-    """Another process, which kills process groups when all that hold this guard have ended.
+    """A helper process that kills the registered groups when the last holder of its pipe ends.
 
-    Then it removes the folder, if one is given.
+    The helper then removes the folder, if one is given.
     """
 
     def __init__(self, folder: Path | None = None) -> None:
@@ -42,26 +42,26 @@ class Guard:
         self._pipe = self._process.stdin
 
     def join(self) -> None:
-        """Makes the calling process the first one of a group that ends with the others.
+        """Makes the calling process the leader of a new group, and registers the group.
 
-        Processes that it starts belong to the group, too. A child calls this before it runs its
-        program, so there is no moment at which nobody knows of it.
+        The caller's children belong to the group, too. A child calls this before it runs its
+        program, so the program never runs unguarded.
         """
         os.setpgid(0, 0)
         os.write(self._pipe.fileno(), b"%d\n" % os.getpid())
 
     def forget(self, group: int) -> None:
-        """Takes away a group that has ended."""
+        """Unregisters a group that has ended."""
         with suppress(OSError):  # the guard was killed from outside
             self._pipe.write(b"%d\n" % group)
 
     def leave(self) -> None:
-        """Lets go of the guard in this process."""
+        """Closes this process's end of the pipe, so that the guard does not wait for it."""
         self._pipe.close()
 
     def end(self) -> None:
-        """Waits until all is ended, when the other processes that hold the guard have ended."""
-        with suppress(subprocess.TimeoutExpired):  # one that has left its group may hold it
+        """Closes the pipe, and waits up to 10 s for the guard to clean up and exit."""
+        with suppress(subprocess.TimeoutExpired):  # an escaped process may still hold the pipe
             self._process.communicate(timeout=10)
 
 

@@ -38,22 +38,22 @@ class LineReader:
         self, pipe: Any, on_line: Callable[[bytes], object], on_end: Callable[[], object]
     ) -> None:
         self.pipe, self.on_line, self.on_end = pipe, on_line, on_end
-        self.rest = bytearray()  # the beginning of a line that has not ended yet
-        self._lines = deque[bytes]()  # not taken yet; one that ends the run stays the first
+        self.partial_line = bytearray()
+        self._lines = deque[bytes]()  # pending lines; a line that raises an error stays first
         asyncio.get_running_loop().add_reader(pipe, self.read)
 
     def read(self) -> bytes:
-        """Reads once, so that others get their turn. Each byte is looked at once."""
+        """Reads one chunk only, so that other pipes get their turn. Scans each byte once."""
         chunk = os.read(self.pipe.fileno(), READ_BYTES)
         first, *others = chunk.split(b"\n")
-        self.rest += first
+        self.partial_line += first
         for line in others:
-            self._lines.append(bytes(self.rest))
-            self.rest = bytearray(line)
+            self._lines.append(bytes(self.partial_line))
+            self.partial_line = bytearray(line)
         while self._lines:
             self.on_line(self._lines[0])
             self._lines.popleft()
-        if not chunk or len(self.rest) > MAX_LINE_BYTES:
+        if not chunk or len(self.partial_line) > MAX_LINE_BYTES:
             asyncio.get_running_loop().remove_reader(self.pipe)
             self.on_end()
         return chunk
@@ -85,8 +85,8 @@ class Process:
         self._process: subprocess.Popen[bytes] | None = None
         self._unwritten = bytearray()  # bytes for stdin that the pipe has not taken yet
         self._bytes_sent = self._bytes_read = 0  # to and from the node's stdin
-        self._read_at = 0.0  # when it was last seen to have read
-        self._waits_since: float | None = None  # when unread input was first seen
+        self._read_at = 0.0  # when the node was last seen to have read
+        self._unread_since: float | None = None  # when unread input was first seen
 
     async def start(self) -> None:
         """Starts the process.
@@ -103,14 +103,14 @@ class Process:
                 cwd=tempfile.gettempdir(), env=env, preexec_fn=self._guard.join,
             )  # fmt: skip
         except OSError as error:
-            why = advice.not_runnable(self._command[0], error)
+            why = advice.describe_exec_error(self._command[0], error)
             raise Aborted(f"cannot run {self._command[0]}: {why}") from error
         self.log.started()
         assert process.stdin
         os.set_blocking(process.stdin.fileno(), False)
         self._unwritten.clear()
         self._bytes_sent = self._bytes_read = 0
-        self._read_at, self._waits_since = now(), None
+        self._read_at, self._unread_since = now(), None
         self.has_closed_stdout = False
         self.stdout = LineReader(process.stdout, self._on_stdout, self._on_stdout_end)
         self._stderr = LineReader(process.stderr, self._log_stderr, lambda: None)
@@ -129,14 +129,15 @@ class Process:
     @property
     def pipes(self) -> Pipes:
         """The state of stdin and stdout."""
-        self._look()
-        is_deaf = self._waits_since is not None and now() - self._waits_since > STDIN_STALL_SECONDS
-        rest = bytes(self.stdout.rest)
+        self._track_stdin()
+        unread_seconds = 0.0 if self._unread_since is None else now() - self._unread_since
+        is_deaf = unread_seconds > STDIN_STALL_SECONDS
+        rest = bytes(self.stdout.partial_line)
         since = int(self._read_at * SECOND) if is_deaf else None
         return Pipes.of(since, rest, self.has_closed_stdout)
 
-    def _look(self) -> None:
-        """Notes whether the node has read since the last look. Some systems do not tell that."""
+    def _track_stdin(self) -> None:
+        """Notes whether the node has read stdin since the last call. Not all systems report it."""
         size = bytearray(4)
         if self._process and self._process.stdin:
             with suppress(OSError):
@@ -144,13 +145,13 @@ class Process:
         unread_bytes = int.from_bytes(size, sys.byteorder) + len(self._unwritten)
         bytes_read = self._bytes_sent - unread_bytes
         if bytes_read != self._bytes_read:
-            self._bytes_read, self._read_at, self._waits_since = bytes_read, now(), None
-        if unread_bytes and self._waits_since is None:
-            self._waits_since = now()
+            self._bytes_read, self._read_at, self._unread_since = bytes_read, now(), None
+        if unread_bytes and self._unread_since is None:
+            self._unread_since = now()
 
     async def kill(self) -> None:
         """Kills the process and its children. The lines that it has written are still sent."""
-        self.check()
+        self.abort_if_exited()
         self._end()
         self.log.mark("killed")
 
@@ -167,12 +168,13 @@ class Process:
             self._end()
         self.log.close()
 
-    def check(self) -> None:
+    def abort_if_exited(self) -> None:
         """Aborts the run if the process has ended by itself."""
-        self._look()
+        self._track_stdin()
         if self._process and (status := self._process.poll()) is not None:
             self._end()
-            why = advice.ended(self.node_id, status, self.log.last_words(), self._command[0])
+            last_words = self.log.last_words()
+            why = advice.describe_exit(self.node_id, status, last_words, self._command[0])
             raise Aborted(why, self.node_id)
 
     def _signal(self, number: int) -> None:
@@ -191,8 +193,8 @@ class Process:
         process.stdin.close()
         self.stdout.close()
         self._stderr.close()
-        if self._stderr.rest:  # a last line without its end
-            self._log_stderr(bytes(self._stderr.rest))
+        if self._stderr.partial_line:  # a last line without its end
+            self._log_stderr(bytes(self._stderr.partial_line))
 
     def _write(self) -> None:
         """Writes to stdin. Bytes that do not fit into the pipe wait until there is room."""
@@ -204,7 +206,7 @@ class Process:
             del self._unwritten[: os.write(stdin.fileno(), self._unwritten)]
         except BlockingIOError:
             pass
-        except BrokenPipeError:  # the node closed its stdin, or ended, which `check` detects
+        except BrokenPipeError:  # the node closed its stdin, or exited; see `abort_if_exited`
             self._unwritten.clear()
         if self._unwritten:
             loop.add_writer(stdin, self._write_rest)
@@ -220,13 +222,13 @@ class Process:
         self._on_stderr(line.decode(errors="replace").rstrip("\r"))
 
     def _log_stdout(self, line: bytes) -> None:
-        """Logs a line on stdout that is no message, if the run has ended: it may tell why."""
+        """Logs a non-message line on stdout after the run has ended: the line may explain why."""
         if not line.startswith(b"{"):
             self.log.write([line])
 
     def _on_stdout_end(self) -> None:
         """Called when stdout has ended, mostly together with the process, or a line is endless."""
-        if len(self.stdout.rest) > MAX_LINE_BYTES:
+        if len(self.stdout.partial_line) > MAX_LINE_BYTES:
             raise Aborted(
                 f"{self.node_id} printed more than {MAX_LINE_BYTES:,} bytes on stdout without a "
                 "newline: end each message with a newline"
@@ -235,4 +237,4 @@ class Process:
         if self._process:
             with suppress(subprocess.TimeoutExpired):
                 self._process.wait(0.1)
-            self.check()
+            self.abort_if_exited()

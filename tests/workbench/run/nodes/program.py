@@ -31,24 +31,24 @@ MONITORING: Any = getattr(sys, "monitoring", None)  # since Python 3.12
 
 
 def run(path: str, constants: Mapping[str, float]) -> None:
-    """Runs a program with these constants. Its caller has put the stand-ins in place."""
-    code, names = compiled(Path(path).read_bytes(), path)
+    """Runs a program with these constants. The caller must have put the stand-ins in place."""
+    code, names = compile_program(Path(path).read_bytes(), path)
     if missing := constants.keys() - names:
         raise Aborted(f"cannot run {path}: it has no constant {', '.join(sorted(missing))}")
     exec(code, {"__name__": "__main__", "__file__": path, OVERRIDES_GLOBAL: constants})
 
 
 def can_be_simulated(path: Path) -> bool:
-    """Tells whether a file is a Python program on node.py. It may still do what is refused."""
+    """Tells whether a file is a Python program on node.py. Its run may still be refused."""
     try:
-        compiled(path.read_bytes(), str(path))
+        compile_program(path.read_bytes(), str(path))
     except Aborted:
         return False
     return True
 
 
 @lru_cache(maxsize=4)  # thousands of runs mostly use the same program
-def compiled(source: bytes, path: str) -> tuple[CodeType, frozenset[str]]:
+def compile_program(source: bytes, path: str) -> tuple[CodeType, frozenset[str]]:
     """Compiles a program whose constants can be overridden. Also returns their names.
 
     Each assignment of a constant is followed by a statement that applies the override, if there is
@@ -100,22 +100,22 @@ class replaced:
             setattr(owner, name, value)
 
 
-def seeded(rng: random.Random, seed: Any = None, version: int = 2) -> None:
+def seed_from_run(rng: random.Random, seed: Any = None, version: int = 2) -> None:
     """Stands in for Random.seed, which would take a missing seed from the system."""
     REAL_SEED(rng, random.getrandbits(64) if seed is None else seed, version)
 
 
 def is_debugged() -> bool:
-    """Tells whether a debugger, such as an IDE's, watches this thread. It may stop it for long."""
+    """Tells whether a debugger, such as an IDE's, traces this thread and so may suspend it."""
     return bool(sys.gettrace() or (MONITORING and MONITORING.get_tool(MONITORING.DEBUGGER_ID)))
 
 
-def simulated(real: Callable[..., Any], stand_in: Callable[..., Any]) -> Callable[..., Any]:
-    """Returns a function for the run's threads. Those of an IDE's debugger need the real one."""
+def on_run_threads(real: Callable[..., Any], stand_in: Callable[..., Any]) -> Callable[..., Any]:
+    """Returns a function that calls `stand_in` on the run's threads, and `real` on a debugger's."""
     return lambda *args: (stand_in if asyncio._get_running_loop() else real)(*args)
 
 
-def start(thread: threading.Thread) -> None:
+def start_thread(thread: threading.Thread) -> None:
     """Stands in for Thread.start. A debugger may start threads."""
     if asyncio._get_running_loop() and not is_debugged():
         refuse("starts a thread of its own")
@@ -125,20 +125,20 @@ def start(thread: threading.Thread) -> None:
 THREAD_STAND_INS = (
     (threading, "Lock", Lock),
     (threading, "RLock", partial(Lock, threading.RLock)),
-    (threading.Thread, "start", start),
+    (threading.Thread, "start", start_thread),
 )
 # Replaced during a whole simulated run. All nodes see the same time, as on one machine: only their
 # node.now() differ.
 RUN_STAND_INS = (
     *THREAD_STAND_INS,
     (sys, "stdin", io.StringIO()),  # a program that reads it gets no line
-    (time, "sleep", simulated(time.sleep, sleep)),
-    *((time, name, simulated(getattr(time, name), now))
+    (time, "sleep", on_run_threads(time.sleep, sleep)),
+    *((time, name, on_run_threads(getattr(time, name), now))
       for name in ("time", "monotonic", "perf_counter")),
-    *((time, name, simulated(getattr(time, name), lambda: int(now() * SECOND)))
+    *((time, name, on_run_threads(getattr(time, name), lambda: int(now() * SECOND)))
       for name in ("time_ns", "monotonic_ns", "perf_counter_ns")),
-    (random.Random, "seed", seeded),
-    (random, "seed", partial(seeded, random._inst)),
+    (random.Random, "seed", seed_from_run),
+    (random, "seed", partial(seed_from_run, random._inst)),
     (random, "_urandom", random.randbytes),  # for secrets and SystemRandom
     (os, "urandom", random.randbytes),  # for uuid4
     (os, "_exit", sys.exit),  # it ends the node, not the bench
@@ -158,13 +158,13 @@ class StandIns(replaced):
 
     def __enter__(self) -> None:
         sys.modules.update(self._modules)
-        self._count = len(sys.modules)
+        self._module_count = len(sys.modules)
         super().__enter__()
 
     def __exit__(self, *error: object) -> None:
         super().__exit__(*error)
-        if len(sys.modules) > self._count:
-            for name in [*sys.modules][self._count :]:
+        if len(sys.modules) > self._module_count:
+            for name in [*sys.modules][self._module_count :]:
                 top = Path(self._folder, name.partition(".")[0])  # or its outermost package
                 if top.is_dir() or top.with_suffix(".py").exists():
                     self._modules[name] = sys.modules[name]

@@ -33,7 +33,7 @@ from ..options import Options
 from . import program
 from .advice import CLEAN_EXIT_TEXT
 from .program import StandIns, is_debugged
-from .virtual_node import NEVER, Ended, Killed, Stepped, VirtualNode
+from .virtual_node import NEVER, Ended, HandlerThread, Killed, VirtualNode
 
 MAX_CLOCK_OFFSET_SECONDS = 1000.0  # between the clocks of two nodes at the start
 MAX_KILL_DELAY_STEPS = 16  # a kill strikes before one of this many next steps of a node
@@ -47,23 +47,23 @@ MAX_TURN_SECONDS = 5.0  # real time; above MAX_HANDLER_SECONDS, whose error says
 class Clock:
     """A node's clock. It shows seconds, and can run fast or slow."""
 
-    def __init__(self, shows: float) -> None:
+    def __init__(self, reading: float) -> None:
         self._rate, self._now = 1.0, asyncio.get_running_loop().time
-        self._since, self._shown = now(), shows  # the run's time and the shown time of a change
+        self._base_time, self._base_reading = now(), reading  # at the last change of rate
 
     def __call__(self) -> float:
-        return self._shown + (self._now() - self._since) * self._rate
+        return self._base_reading + (self._now() - self._base_time) * self._rate
 
     def set_rate(self, rate: float) -> None:
         """Makes the clock advance `rate` seconds per second from now on. It does not jump."""
-        self._shown, self._since, self._rate = self(), now(), rate
+        self._base_reading, self._base_time, self._rate = self(), now(), rate
 
-    def moment(self, shown: float) -> float:
-        """Returns the run's time at which the clock shows `shown`: always later than now.
+    def time_of(self, reading: float) -> float:
+        """Returns the run's time at which the clock shows `reading`: always later than now.
 
-        Else a rounding could make a timer too early for ever.
+        Otherwise a rounding error could make a timer fire too early again and again.
         """
-        moment = self._since + (shown - self._shown) / self._rate
+        moment = self._base_time + (reading - self._base_reading) / self._rate
         return max(moment, math.nextafter(now(), math.inf))
 
 
@@ -86,7 +86,7 @@ class SimulatedNode:
         peers: Mapping[str, Any],
     ) -> None:  # fmt: skip
         self.node_id, self.log = node_id, log
-        self.node: VirtualNode | None = None  # that of the current process
+        self.node: VirtualNode | None = None  # the current incarnation; None while dead
         self._argv, self._options = argv, options
         self._on_stdout, self._on_stderr, self._peers = on_stdout, on_stderr, peers
         self._random = dice(options.seed, f"machine {node_id}")
@@ -98,11 +98,11 @@ class SimulatedNode:
         self._steps_left = NEVER  # steps until a kill strikes
         self._died = asyncio.Event()
         self._second = self._events = 0  # a second of the node's time, and the events in it
-        self._timer: asyncio.Handle | None = None  # calls _look when the next timer is due
-        self._due = NEVER  # when that is, on the clock
+        self._timer: asyncio.Handle | None = None  # calls _run_timers when the next timer is due
+        self._due = NEVER  # when the next timer is due, on the node's clock
 
     async def start(self) -> None:
-        """Runs the program. It makes the node, whose main() returns at once.
+        """Runs the program, which creates the node. Here node.main() returns at once.
 
         A restarted node keeps its clock and its disk, but has another random generator.
         """
@@ -118,12 +118,12 @@ class SimulatedNode:
                 machine.node = self
 
         self._stand_ins = StandIns(
-            [*self._argv],  # a program may change its own
+            [*self._argv],  # a copy, because a program may change sys.argv
             (node_module, "Node", MachineNode),
             (sys, "stdout", LineWriter(self._print)),
             (sys, "stderr", LineWriter(self._log_stderr)),
             (sqlite3, "connect", self._connect),
-            (sys, "breakpointhook", self._break),
+            (sys, "breakpointhook", self._breakpoint),
         )  # fmt: skip
         how = f"{CLEAN_EXIT_TEXT} and no line on stderr"
         try:
@@ -139,11 +139,11 @@ class SimulatedNode:
     def receive(self, message: Message) -> bool:
         """Takes a message that has arrived. It is lost if the node is dead."""
         if self.node:
-            self._count("it gets more than {:,} messages in a second of virtual time")
+            self._count_event("it gets more than {:,} messages in a second of virtual time")
             if message["src"][:1] != "n":  # a client or a service may keep its message
                 message = json.loads(encode(message))
             if not self._inbox:
-                asyncio.get_running_loop().call_soon(self._read)
+                asyncio.get_running_loop().call_soon(self._handle_inbox)
             self._inbox.append(message)
         return self.node is not None
 
@@ -163,7 +163,7 @@ class SimulatedNode:
 
     def stop(self) -> None:
         """Ends the node. Uncommitted changes of its databases are lost."""
-        for thread in [*Stepped.threads.values()]:
+        for thread in [*HandlerThread.threads.values()]:
             if thread.node is self.node:
                 thread.kill()
         for database in self._databases:
@@ -180,65 +180,66 @@ class SimulatedNode:
     def resume(self) -> None:
         """Handles the messages and the timers of the pause, in random order."""
         self._is_paused = False
-        for turn in self._random.sample([self._read, self._look], 2):
+        for turn in self._random.sample([self._handle_inbox, self._run_timers], 2):
             asyncio.get_running_loop().call_soon(turn)
 
     def set_rate(self, rate: float) -> None:
         """Changes the rate of the clock, and so the due times of the timers."""
         self._clock.set_rate(rate)
-        self._look_soon()  # the same moment on the clock is another one of the run
+        self._schedule_timer()  # the timer is now due at another time of the run
 
     def step(self) -> None:
         """Takes a step within a turn. Raises Killed if the kill strikes now."""
-        if not self.survives():
+        if not self.survives_step():
             raise Killed
 
-    def survives(self) -> bool:
+    def survives_step(self) -> bool:
         """Counts a step before it is taken. Returns False if the kill strikes now."""
         self._steps_left -= 1
         return self._steps_left >= 0
 
     # Turns
 
-    def _read(self) -> None:
+    def _handle_inbox(self) -> None:
         if self.node and self._inbox and not self._is_paused:
             messages, self._inbox = self._inbox, []
-            self._turn(partial(self.node.handle, messages))
+            self._take_turn(partial(self.node.handle, messages))
 
-    def _look_soon(self) -> None:
+    def _schedule_timer(self) -> None:
         """Schedules the node's next timer."""
         if self._timer:
             self._timer.cancel()
         self._due = self.node.due if self.node else NEVER
         if self._due < NEVER:
-            moment = self._clock.moment(self._due)
-            self._timer = asyncio.get_running_loop().call_at(moment, self._look)
+            moment = self._clock.time_of(self._due)
+            self._timer = asyncio.get_running_loop().call_at(moment, self._run_timers)
 
-    def _look(self) -> None:
+    def _run_timers(self) -> None:
         """Runs the timers, unless they are not due because of a rounding or a pause."""
         self._due = NEVER
         if not self.node or self._is_paused:
             return
         if self.node.due > self._clock():
-            self._look_soon()
+            self._schedule_timer()
         else:
-            self._count(
+            self._count_event(
                 "its timers take more than {:,} turns in a second of virtual time; make the "
                 "seconds of its node.every or node.after larger (with --constants: a constant that "
                 "is 0 or too small)"
             )
-            self._turn(self.node.run)
+            self._take_turn(self.node.run)
 
-    def _count(self, complaint: str) -> None:
-        """Counts an event of the node. Aborts the run if there would be no end of them."""
-        if self._second != (second := int(self._clock())):
+    def _count_event(self, complaint: str) -> None:
+        """Counts an event of the node. Aborts the run above MAX_EVENTS_PER_SECOND."""
+        second = int(self._clock())
+        if second != self._second:
             self._events, self._second = 0, second
         self._events += 1
         if self._events > MAX_EVENTS_PER_SECOND:
             why = complaint.format(MAX_EVENTS_PER_SECOND)
             raise Aborted(f"{self.node_id} cannot be simulated: {why}")
 
-    def _turn(self, turn: Callable[[], object]) -> None:
+    def _take_turn(self, turn: Callable[[], object]) -> None:
         try:
             self._run(turn)
         except Ended as error:
@@ -246,14 +247,14 @@ class SimulatedNode:
         except Killed:
             self._die()
             return
-        lines = [line for line in self._outbox if self.survives()]
+        lines = [line for line in self._outbox if self.survives_step()]
         self._outbox.clear()
         for line in lines:
             self._on_stdout(line)
-        if not self.survives():
+        if not self.survives_step():
             self._die()
-        elif self.node and self.node.due != self._due:  # most turns leave the next timer as it is
-            self._look_soon()
+        elif self.node and self.node.due != self._due:  # most turns do not change the next timer
+            self._schedule_timer()
 
     def _run(self, action: Callable[[], object]) -> None:
         """Runs the program with its stand-ins in place. Aborts the run after MAX_TURN_SECONDS."""
@@ -277,8 +278,8 @@ class SimulatedNode:
         finally:
             signal.setitimer(signal.ITIMER_REAL, 0)
 
-    def _break(self, *args: Any, **options: Any) -> None:
-        """Stands in for what `breakpoint()` calls. A $PYTHONBREAKPOINT counts as usual."""
+    def _breakpoint(self, *args: Any, **options: Any) -> None:
+        """Stands in for sys.breakpointhook. An IDE's hook or $PYTHONBREAKPOINT has priority."""
         has_ide_hook = REAL_BREAKPOINT_HOOK is not sys.__breakpointhook__
         if has_ide_hook or "PYTHONBREAKPOINT" in os.environ:
             REAL_BREAKPOINT_HOOK(*args, **options)
@@ -295,7 +296,7 @@ class SimulatedNode:
         return database
 
     def _print(self, line: str) -> None:
-        """Takes a printed line. Until main() takes stdout for messages alone, it is on stdout."""
+        """Routes a printed line: to stdout before main(), then to stderr, as node.py does."""
         if self.node and self.node.has_main:
             self._log_stderr(line)
         else:
@@ -348,5 +349,8 @@ class Database(sqlite3.Connection):
         super().commit()
 
     def __exit__(self, type: Any, *error: Any) -> Any:
-        self.rollback() if type else self.commit()
+        if type:
+            self.rollback()
+        else:
+            self.commit()
         return False

@@ -35,7 +35,7 @@ class Ended(BaseException):
 
 
 class VirtualNode(Node):
-    """A node with a given clock, random generator, `write(line)` and `note(log_line)`.
+    """A node with a given clock, random generator, `write(line)` and `log(line)`.
 
     It has no threads. Its owner drives it: `read` or `handle` for messages, and `run` when its
     clock shows `due`.
@@ -43,9 +43,9 @@ class VirtualNode(Node):
 
     def __init__(
         self, clock: Callable[[], float], rng: Random, write: Callable[[bytes], object],
-        note: Callable[[str], object],
+        log: Callable[[str], object],
     ) -> None:  # fmt: skip
-        self._write_line, self._note = write, note
+        self._write_line, self._log_line = write, log
         self.has_main = False  # whether the program has called main()
         self.now = clock  # type: ignore[method-assign]  # called often: saves a nested call
         super().__init__()
@@ -75,7 +75,7 @@ class VirtualNode(Node):
         return self._next_due() if self._early is None else NEVER
 
     def log(self, text: str) -> None:
-        self._note(text)
+        self._log_line(text)
 
     def main(self) -> None:
         """Returns at once: the owner drives the node."""
@@ -86,10 +86,10 @@ class VirtualNode(Node):
             self._write_line(line)
 
     def _make_queue(self) -> Any:
-        return Stepped.threads[threading.get_ident()]
+        return HandlerThread.threads[threading.get_ident()]
 
     def _start_thread(self, action: Callable[[], object]) -> None:
-        Stepped(self, action)
+        HandlerThread(self, action)
 
     def _end(self, error: BaseException) -> NoReturn:
         if isinstance(error, (KeyboardInterrupt, Stop, Ended, Killed)):  # handled by the owner
@@ -98,38 +98,38 @@ class VirtualNode(Node):
         raise Ended(f"{type(error).__name__}: {error}") from error
 
 
-class Stepped:
+class HandlerThread:
     """The thread of a blocking handler. It runs only in turns of its node, while the run waits."""
 
-    threads: dict[int, Stepped] = {}  # noqa: RUF012 (those of all nodes, by the thread's number)
+    threads: dict[int, HandlerThread] = {}  # noqa: RUF012 (of all nodes, by thread id)
 
     def __init__(self, node: VirtualNode, action: Callable[[], object]) -> None:
         self.node, self._loop, self._replies = node, asyncio._get_running_loop(), list[Any]()
-        self.is_debugged = False  # whether it stands at a breakpoint
-        self._go = SimpleQueue[bool]()  # each time it may run: whether it is killed
-        self._rests = SimpleQueue[BaseException | None]()  # each time it waits or ends: its error
+        self.is_debugged = False  # whether the thread is stopped at a breakpoint
+        self._resumes = SimpleQueue[bool]()  # to the thread: False to run, True to die
+        self._yields = SimpleQueue[BaseException | None]()  # from the thread: its error or None
         _thread.start_new_thread(self._run, (action,))  # threading.Thread is refused
-        self.go_on()
+        self.wake()
 
-    def go_on(self) -> None:
+    def wake(self) -> None:
         """Lets the thread run in the node's next turn, until it waits again or ends."""
         self.node._queue.append(self.step)
 
     def wait(self) -> None:
-        """Called on the thread itself: waits for `go_on`."""
-        self._rests.put(None)
-        if self._go.get():
+        """Called on the thread itself: waits for `wake`."""
+        self._yields.put(None)
+        if self._resumes.get():
             raise Killed
 
     def kill(self) -> None:
-        self._go.put(True)
+        self._resumes.put(True)
 
     def step(self) -> None:
-        """Called on the main thread: lets this one run until it waits again or ends."""
-        self._go.put(False)
+        """Called on the main thread: runs the handler until it waits again or ends."""
+        self._resumes.put(False)
         while True:
             try:
-                error = self._rests.get(timeout=MAX_HANDLER_SECONDS)
+                error = self._yields.get(timeout=MAX_HANDLER_SECONDS)
                 break
             except Empty:
                 if not self.is_debugged:
@@ -144,7 +144,7 @@ class Stepped:
     def put(self, reply: Any) -> None:
         """Takes the reply for which node.sync_rpc waits in `get`."""
         self._replies.append(reply)
-        self.go_on()
+        self.wake()
 
     def get(self) -> Any:
         while not self._replies:
@@ -153,15 +153,15 @@ class Stepped:
 
     def _run(self, action: Callable[[], object]) -> None:
         self.threads[threading.get_ident()] = self
-        asyncio._set_running_loop(self._loop)  # so that it can read the clock
+        asyncio._set_running_loop(self._loop)  # so that the handler can read the clock
         error = None
         try:
-            if not self._go.get():
+            if not self._resumes.get():
                 action()
         except BaseException as caught:  # also Killed
             error = caught
         del self.threads[threading.get_ident()]
-        self._rests.put(error)
+        self._yields.put(error)
 
 
 def refuse(action: str) -> NoReturn:
@@ -174,31 +174,32 @@ def refuse(action: str) -> NoReturn:
 
 def sleep(seconds: float) -> None:
     """Stands in for time.sleep."""
-    thread = Stepped.threads.get(threading.get_ident())
+    thread = HandlerThread.threads.get(threading.get_ident())
     if not thread:
         refuse(f"calls time.sleep({seconds}) outside of a blocking handler")
-    timer = thread.node.after(seconds, thread.go_on)
+    timer = thread.node.after(seconds, thread.wake)
     thread.wait()
     timer.cancel()
 
 
 class Lock:
-    """Stands in for a lock of threading. A blocking handler that waits for it lets others go on.
+    """Stands in for a lock of threading. A blocking handler yields while it waits for the lock.
 
-    For any other handler that wants it, the holder's time.sleep ends early.
+    Other handlers cannot wait. If one of them needs the lock, the holder's time.sleep ends early.
     """
 
     def __init__(self, make: Callable[[], Any] = threading.Lock) -> None:
-        self._lock, self._waiting = make(), deque[Stepped]()
-        self._holder: Stepped | None = None  # None if the last holder was no blocking handler
+        self._lock, self._waiting = make(), deque[HandlerThread]()
+        self._holder: HandlerThread | None = None  # None if the last holder was no blocking handler
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._lock, name)
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        thread = Stepped.threads.get(threading.get_ident())
+        thread = HandlerThread.threads.get(threading.get_ident())
         while not self._lock.acquire(False):
-            if not (blocking and (thread or self._holder)):
+            involves_handler_thread = thread or self._holder
+            if not blocking or not involves_handler_thread:
                 return bool(self._lock.acquire(blocking, timeout))
             if thread:
                 self._waiting.append(thread)
@@ -211,7 +212,7 @@ class Lock:
     def release(self) -> None:
         self._lock.release()
         if self._waiting:
-            self._waiting.popleft().go_on()
+            self._waiting.popleft().wake()
 
     def __enter__(self) -> bool:
         return self.acquire()

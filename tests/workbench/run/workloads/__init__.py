@@ -9,7 +9,7 @@ import re
 import sys
 from abc import ABCMeta
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from ...files.edn import Keyword
@@ -18,18 +18,21 @@ from ...files.journal import Body
 from ...judge.verdict import UNKNOWN, VALID, Verdict, reason
 from .workload import Settings, Workload
 
-_MODULES = [importlib.import_module(f"{__name__}.{module.name}")
-            for module in pkgutil.iter_modules(__path__)]  # fmt: skip
-# By the argument of -w.
-WORKLOADS: Mapping[str, type[Workload]] = {
-    member.name: member
-    for module in _MODULES
-    for member in vars(module).values()
-    if type(member) is ABCMeta  # in Python 3.10 isinstance takes dict[str, int] for a class, too
-    if issubclass(member, Workload) and hasattr(member, "name")
-    if member.__module__ == module.__name__
-}
 
+def _find_workloads() -> Iterator[type[Workload]]:
+    """Yields each workload class with a name that a module of this package defines."""
+    for module_info in pkgutil.iter_modules(__path__):
+        module = importlib.import_module(f"{__name__}.{module_info.name}")
+        for member in vars(module).values():
+            # Not isinstance: in Python 3.10 it takes dict[str, int] for a class, too.
+            if type(member) is not ABCMeta or member.__module__ != module.__name__:
+                continue
+            if issubclass(member, Workload) and hasattr(member, "name"):
+                yield member
+
+
+# By the argument of -w.
+WORKLOADS: Mapping[str, type[Workload]] = {each.name: each for each in _find_workloads()}
 DEFAULT_WORKLOAD = "lin-kv"  # without -w, and for a history that fits several workloads
 UNJUDGED_TOPIC = "nothing was judged"
 MAX_SAMPLE_EVENTS = 1000  # how much of a history is read to guess its workload
@@ -68,7 +71,7 @@ growing number to a key of its own.
 
 
 def description(name: str) -> str:
-    """Returns all that the author of a node must know of a workload."""
+    """Returns a workload's help page: its messages, its rules and its service."""
     workload = WORKLOADS[name]
     texts = [sys.modules[workload.__module__].__doc__ or name, MESSAGES_HELP]
     if workload.service:
@@ -76,7 +79,7 @@ def description(name: str) -> str:
     return "\n".join(texts)
 
 
-def wanted(request: Body, name: str = "") -> str:
+def describe_expected_reply(request: Body, name: str = "") -> str:
     """Says which reply a request needs, with the fields that the workload's description shows."""
     type, text = f"{request['type']}_ok", description(name) if name else ""
     example = re.search(rf'^ +{{"type": "{re.escape(type)}"(, .*)}}$', text, re.MULTILINE)
@@ -85,8 +88,8 @@ def wanted(request: Body, name: str = "") -> str:
     return f"The reply that is wanted: {reply}{remark}"
 
 
-def fitting(ops: Sequence[Op]) -> list[str]:
-    """Returns the workloads that have the first operations of a history."""
+def matching_workloads(ops: Sequence[Op]) -> list[str]:
+    """Returns the names of the workloads that could have produced the start of a history."""
     first_ops = clients(ops[:MAX_SAMPLE_EVENTS])
     return [name for name, workload in WORKLOADS.items() if all(map(workload.has, first_ops))]
 
@@ -94,7 +97,7 @@ def fitting(ops: Sequence[Op]) -> list[str]:
 def judge_history(
     name: str, ops: Sequence[Op], settings: Settings | None = None, cut_short: bool = False
 ) -> Verdict:
-    """Judges a history of this workload. Raises HistoryError if it is none.
+    """Judges a history of this workload. Raises HistoryError for a history of another kind.
 
     A run that was `cut_short` lacks its last operations, so nothing counts as missing.
     Where no operation was ok, nothing was judged. Maelstrom's checkers call that valid.

@@ -31,7 +31,7 @@ from typing import Any
 from ..client import Client
 from .growing_set import GrowingSet
 from .topology import TOPOLOGIES
-from .workload import a_list
+from .workload import expect_list
 
 
 class Broadcast(GrowingSet):
@@ -51,4 +51,4 @@ class Broadcast(GrowingSet):
         return message
 
     async def read(self, client: Client, value: None) -> list[Any] | None:
-        return a_list(await client.call("read", {}, "messages"), "messages")
+        return expect_list(await client.call("read", {}, "messages"), "messages")

@@ -20,7 +20,7 @@ from typing import Any
 
 from ..client import Client
 from .growing_set import GrowingSet
-from .workload import a_list
+from .workload import expect_list
 
 
 class GSet(GrowingSet):
@@ -36,4 +36,4 @@ class GSet(GrowingSet):
         return element
 
     async def read(self, client: Client, value: None) -> list[Any] | None:
-        return a_list(await client.call("read", {}, "value"), "value")
+        return expect_list(await client.call("read", {}, "value"), "value")

@@ -31,7 +31,7 @@ class GrowingSet(Workload):
         return "read", None
 
     async def finish(self, threads: Sequence[Do]) -> None:
-        """Lets all threads read at once and, if that leaves a fault open, once more in turn.
+        """Does the final reads on all threads at once, and again in turn if they hide a loss.
 
         An element is lost if the read that begins last lacks it. In Maelstrom chance decides which
         thread that is, so a node that lacks elements may pass. So if the last answer is complete,

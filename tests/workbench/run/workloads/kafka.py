@@ -51,7 +51,7 @@ from ...judge import kafka
 from ...judge.verdict import Verdict
 from ..client import Client, Crashed, Malformed
 from .transactional import Transactions, consists_of
-from .workload import Do, Next, Settings, Worker, Workload, an_integer
+from .workload import Do, Next, Settings, Worker, Workload, expect_integer
 
 Offsets = dict[str, int]  # by key
 ASSIGN_PROBABILITY = 1 / 64  # an assign precedes an operation
@@ -88,29 +88,29 @@ class Kafka(Workload):
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         super().__init__(rng, settings)
         self._transactions = Transactions(rng, settings)
-        self._due = self._transactions.micro_op("send")
+        self._next_micro_op = self._transactions.micro_op("send")
         self._next_crash = 0.0  # seconds since the start of the run
-        self._is_over = False  # from now on clients begin with the first message of each key
+        self._is_final_phase = False  # if set, an assign seeks to the beginning of each key
         # Highest offsets that any client has got: of its own messages, and of polled messages.
         self._sent: Offsets = {}
         self._polled: Offsets = {}
 
     def next(self, free: Sequence[Worker], workers: Sequence[Worker], now: float) -> Next:
-        worker = self.in_turn(free)
+        worker = self.round_robin(free)
         if now >= self._next_crash:
             max_interval = 2 * MEAN_CRASH_INTERVAL_SECONDS / len(workers)
             self._next_crash = now + self.random.uniform(0, max_interval)
             return Next(worker, "crash")
-        f, key, message = self._due
+        f, key, message = self._next_micro_op
         if self.random.random() < ASSIGN_PROBABILITY:
             return self._assignment(worker, str(key))
-        self._due = self._transactions.micro_op("send")
+        self._next_micro_op = self._transactions.micro_op("send")
         if f == "send":
             return Next(worker, "send", [[SEND, str(key), message]])
         return Next(worker, "poll", [[POLL]])
 
     def _assignment(self, worker: Worker, key: str) -> Next:
-        """Assigns a key, and sometimes those with messages that nobody has polled."""
+        """Returns an assign of `key`, and sometimes also of the keys with unpolled messages."""
         unseen = {
             key: {Keyword("polled"): self._polled.get(key, -1), Keyword("sent"): sent}
             for key, sent in self._sent.items()
@@ -118,7 +118,7 @@ class Kafka(Workload):
         }
         if not unseen or self.random.random() >= CATCH_UP_PROBABILITY:
             return Next(worker, "assign", [key], {})
-        details = {int(key): unseen[key] for key in in_order(unseen)}
+        details = {int(key): unseen[key] for key in sorted_keys(unseen)}
         keys = [*dict.fromkeys([*unseen, key])]
         return Next(worker, "assign", keys, {Keyword("unseen"): details})
 
@@ -127,31 +127,31 @@ class Kafka(Workload):
 
     async def assign(self, client: Client, keys: list[str]) -> list[str]:
         """Assigns keys to a client. Maelstrom's client ignores the committed offsets, too."""
-        if not self._is_over:
+        if not self._is_final_phase:
             reply = await client.call("list_committed_offsets", {"keys": keys}, "offsets")
             if not isinstance(reply["offsets"], dict):
                 raise Malformed("its offsets must be an object")
             for key in reply["offsets"]:
-                an_integer(reply["offsets"], key)
-        old_offsets: Offsets = {} if self._is_over else client.state
+                expect_integer(reply["offsets"], key)
+        old_offsets: Offsets = {} if self._is_final_phase else client.state
         client.state = {key: old_offsets.get(key, 0) for key in keys}
         return keys
 
     async def send(self, client: Client, value: Any) -> Any:
         ((_, key, message),) = value
         reply = await client.call("send", {"key": key, "msg": message}, "offset")
-        offset = an_integer(reply, "offset")
-        _raise_to(self._sent, {key: offset})
+        offset = expect_integer(reply, "offset")
+        _merge_max(self._sent, {key: offset})
         return [[SEND, key, [offset, message]]]
 
     async def poll(self, client: Client, value: Any) -> Any:
         reply = await client.call("poll", {"offsets": {**client.state}}, "msgs")
         messages = _expect_messages(reply)
-        highest = _highest(messages)
-        _raise_to(client.state, {key: offset + 1 for key, offset in highest.items()})
+        highest = _highest_offsets(messages)
+        _merge_max(client.state, {key: offset + 1 for key, offset in highest.items()})
         if commits := {key: offset for key, offset in highest.items() if messages[key]}:
             await client.call("commit_offsets", {"offsets": commits})
-        _raise_to(self._polled, highest)
+        _merge_max(self._polled, highest)
         return [[POLL, messages]]
 
     async def finish(self, threads: Sequence[Do]) -> None:
@@ -164,19 +164,19 @@ class Kafka(Workload):
         long as the nodes had to recover. Without a known offset there is nothing to do.
         """
         targets: Offsets = {}
-        _raise_to(targets, self._sent)
-        _raise_to(targets, self._polled)
+        _merge_max(targets, self._sent)
+        _merge_max(targets, self._polled)
         if not targets:
             return
-        self._is_over = True
+        self._is_final_phase = True
         await do("crash")
-        await do("assign", in_order(targets), {Keyword("seek-to-beginning?"): True})
+        await do("assign", sorted_keys(targets), {Keyword("seek-to-beginning?"): True})
         start, end = now(), now() + self.settings.recovery
         while targets and start < end:
             await until(start)
             completion = await do("poll", [[POLL]], {Keyword("poll-ms"): 1000})
             start = max(now(), start + self.random.uniform(0, MAX_FINAL_POLL_GAP_SECONDS))
-            offsets = _highest(completion.value[0][1]) if completion.type == "ok" else {}
+            offsets = _highest_offsets(completion.value[0][1]) if completion.type == "ok" else {}
             for key, offset in offsets.items():
                 if offset >= targets.get(key, -1):
                     targets.pop(key, None)
@@ -208,7 +208,7 @@ def is_log(pairs: Any) -> bool:
     )
 
 
-def _highest(messages: Mapping[str, list[Any] | None]) -> Offsets:
+def _highest_offsets(messages: Mapping[str, list[Any] | None]) -> Offsets:
     """Returns the highest offset of each key's messages; -1 for a key without messages."""
     return {
         key: max((offset for offset, _ in pairs or []), default=-1)
@@ -216,12 +216,12 @@ def _highest(messages: Mapping[str, list[Any] | None]) -> Offsets:
     }
 
 
-def _raise_to(offsets: Offsets, others: Mapping[str, int]) -> None:
-    """Raises offsets to those of others that are higher."""
+def _merge_max(offsets: Offsets, others: Mapping[str, int]) -> None:
+    """Updates `offsets` in place to the maximum of both maps, key by key."""
     for key, offset in others.items():
         offsets[key] = max(offset, offsets.get(key, offset))
 
 
-def in_order(keys: Mapping[str, Any]) -> list[str]:
+def sorted_keys(keys: Mapping[str, Any]) -> list[str]:
     """Sorts keys, which are numbers, by number."""
     return sorted(keys, key=lambda key: (len(key), key))

@@ -55,39 +55,38 @@ class LinKv(Workload):
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         super().__init__(rng, settings)
-        self._group = 2 * settings.node_count
+        self._group_size = 2 * settings.node_count
         self._keys: dict[int, int] = {}  # by group of threads: its current key
         self._processes: dict[int, set[int]] = {}  # by group: processes that used its current key
         self._next_key = 0
         # Operations that start at one moment are all reads, or all updates.
-        self._is_read, self._last = False, -1.0
+        self._is_read, self._last_time = False, -1.0
 
     def next(self, free: Sequence[Worker], workers: Sequence[Worker], now: float) -> Next | None:
         # Each half keeps its share of the rate, even if its workers are all busy. Reads follow
         # updates, since a lost update that is soon replaced would never be seen.
-        if now != self._last:
-            self._is_read, self._last = not self._is_read, now
-        reads = self._is_read
-        candidates = [worker for worker in free if self._reads(worker) is reads]
+        if now != self._last_time:
+            self._is_read, self._last_time = not self._is_read, now
+        candidates = [worker for worker in free if self._is_reader(worker) == self._is_read]
         if not candidates:
             return None
         worker = self.random.choice(candidates)
-        key = self._key(worker.thread // self._group, workers)
-        if reads:
+        key = self._current_key(worker.thread // self._group_size, workers)
+        if self._is_read:
             return Next(worker, "read", [key, None])
         f = self.random.choice(["write", "cas", "cas"])
         old, new = self.random.sample(range(VALUE_COUNT), 2)
         return Next(worker, f, [key, new if f == "write" else [old, new]])
 
-    def _reads(self, worker: Worker) -> bool:
-        return worker.thread % self._group < self._group // 2
+    def _is_reader(self, worker: Worker) -> bool:
+        return worker.thread % self._group_size < self._group_size // 2
 
-    def _key(self, group: int, workers: Sequence[Worker]) -> int:
+    def _current_key(self, group: int, workers: Sequence[Worker]) -> int:
         """Returns a group's key. Replaces the key when too many processes have used it."""
-        threads = workers[group * self._group : (group + 1) * self._group]
+        threads = workers[group * self._group_size : (group + 1) * self._group_size]
         active_processes = {worker.process for worker in threads}
         processes = self._processes.get(group, set()) | active_processes
-        if group not in self._keys or len(processes) > max(PROCESS_LIMIT, self._group):
+        if group not in self._keys or len(processes) > max(PROCESS_LIMIT, self._group_size):
             self._keys[group] = self._next_key
             self._next_key += 1
             processes = active_processes

@@ -22,7 +22,7 @@ from ...files.history import Op
 from ...judge import counter
 from ...judge.verdict import Verdict
 from ..client import Client
-from .workload import Workload, an_integer
+from .workload import Workload, expect_integer
 
 # The numbers to add. Maelstrom also adds 0, and nobody would see whether a node has lost that.
 DELTAS = -5, -4, -3, -2, -1, 1, 2, 3, 4
@@ -33,7 +33,7 @@ class PnCounter(Workload):
 
     name = "pn-counter"
     service = "seq-kv"
-    catches_errors = False
+    catches_errors = False  # so an add is indeterminate even after a definite error
     final_operation = "read"
 
     def draw(self) -> tuple[str, int | None]:
@@ -46,7 +46,7 @@ class PnCounter(Workload):
         return delta
 
     async def read(self, client: Client, value: None) -> int:
-        return an_integer(await client.call("read", {}, "value"), "value")
+        return expect_integer(await client.call("read", {}, "value"), "value")
 
     def check(self, history: Sequence[Op]) -> Verdict:
         return counter.check(history)

@@ -13,7 +13,7 @@ def line(nodes: Sequence[str]) -> Topology:
     last = len(nodes) - 1
     if not last:
         return {}
-    return _topology(nodes, lambda i: [i - 1] * (i > 0) + [i + 1] * (i < last))
+    return _topology(nodes, lambda i: [other for other in (i - 1, i + 1) if 0 <= other <= last])
 
 
 def grid(nodes: Sequence[str]) -> Topology:
@@ -21,8 +21,11 @@ def grid(nodes: Sequence[str]) -> Topology:
     side = math.ceil(math.sqrt(len(nodes)))
 
     def neighbours(i: int) -> list[int]:
-        right, left = (i % side < side - 1), (i % side > 0)
-        candidates = [i + side, i - side] + [i + 1] * right + [i - 1] * left
+        column, candidates = i % side, [i + side, i - side]
+        if column < side - 1:
+            candidates.append(i + 1)
+        if column > 0:
+            candidates.append(i - 1)
         return [other for other in candidates if 0 <= other < len(nodes)]
 
     return _topology(nodes, neighbours)
@@ -39,7 +42,8 @@ def tree(branches: int) -> Callable[[Sequence[str]], Topology]:
     def make(nodes: Sequence[str]) -> Topology:
         def neighbours(i: int) -> list[int]:
             children = range(branches * i + 1, min(branches * (i + 1) + 1, len(nodes)))
-            return [(i - 1) // branches] * (i > 0) + [*children]
+            parents = [(i - 1) // branches] if i > 0 else []
+            return [*parents, *children]
 
         return _topology(nodes, neighbours)
 

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 from ...files.edn import Keyword
 from ...files.history import Op, show
 from ..client import Client, Malformed
-from .workload import Settings, Workload, a_list
+from .workload import Settings, Workload, expect_list
 
 MicroOp = tuple[str, int, int | None]  # f, key and value; a read has no value yet
 
@@ -25,14 +25,14 @@ class Transactions:
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         self._random = rng
-        self._longest = settings.max_txn_length
-        self._most_writes = settings.max_writes_per_key
+        self._max_length = settings.max_txn_length
+        self._max_writes = settings.max_writes_per_key
         self._keys = [*range(settings.key_count)]
-        self._written: Counter[int] = Counter()  # by key
+        self._write_counts: Counter[int] = Counter()  # by key
 
     def draw(self, write: str) -> list[MicroOp]:
         """Draws a transaction. `write` is the f of a write."""
-        return [self.micro_op(write) for _ in range(self._random.randint(1, self._longest))]
+        return [self.micro_op(write) for _ in range(self._random.randint(1, self._max_length))]
 
     def micro_op(self, write: str) -> MicroOp:
         """Draws a micro-operation."""
@@ -41,9 +41,9 @@ class Transactions:
             key = self._keys[place]
             if self._random.random() < 0.5:
                 return "r", key, None
-            if self._written[key] < self._most_writes:
-                self._written[key] += 1
-                return write, key, self._written[key]
+            if self._write_counts[key] < self._max_writes:
+                self._write_counts[key] += 1
+                return write, key, self._write_counts[key]
             self._keys[place] = max(self._keys) + 1
 
 
@@ -80,13 +80,13 @@ class Transactional(Workload):
     async def txn(self, client: Client, value: Any) -> Any:
         txn = [[f.name, key, argument] for f, key, argument in value]
         reply = await client.call("txn", {"txn": txn}, "txn")
-        return [self._micro_op(form) for form in a_list(reply, "txn") or ()]
+        return [self._micro_op(form) for form in expect_list(reply, "txn") or ()]
 
     def _micro_op(self, form: Any) -> list[Any]:
         """Returns a micro-operation of a reply as in a history."""
         if isinstance(form, list) and len(form) == 3:
             f, key, value = form
-            if f == self.write or (f == "r" and self.may_read(value)):
+            if f == self.write or (f == "r" and self.is_read_value(value)):
                 return [Keyword(f), key, value]
         raise Malformed(
             f'each part of its txn must be {self.read} or ["{self.write}", key, value], '
@@ -94,5 +94,5 @@ class Transactional(Workload):
         )
 
     @abstractmethod
-    def may_read(self, value: Any) -> bool:
+    def is_read_value(self, value: Any) -> bool:
         """Returns whether a reply may have this value in a read."""

@@ -33,7 +33,7 @@ class TxnListAppend(Transactional):
     write = "append"
     read = '["r", key, list]'
 
-    def may_read(self, value: Any) -> bool:
+    def is_read_value(self, value: Any) -> bool:
         return value is None or isinstance(value, list)
 
     def check(self, history: Sequence[Op]) -> Verdict:

@@ -33,7 +33,7 @@ class TxnRwRegister(Transactional):
     write = "w"
     read = '["r", key, value]'
 
-    def may_read(self, value: Any) -> bool:
+    def is_read_value(self, value: Any) -> bool:
         return True
 
     def check(self, history: Sequence[Op]) -> Verdict:

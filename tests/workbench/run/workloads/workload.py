@@ -35,7 +35,7 @@ class Settings:
     max_txn_length: int = 4  # micro-operations of a transaction
     max_writes_per_key: int = 16  # after so many writes another key takes the key's place
     consistency_models: tuple[str, ...] = ("strict-serializable",)
-    recovery: float = 10.0  # seconds without operations before the last ones
+    recovery: float = 10.0  # seconds of quiet before the final operations
     budget: int = BUDGET  # configurations that the check of lin-kv visits for each key
     # Facts about the registers of lin-kv.
     assumptions: Assumptions = field(default_factory=Assumptions)
@@ -69,10 +69,10 @@ class Workload(ABC):
     name: ClassVar[str]
     # The operations that change nothing. Without a reply they have failed, and are not unknown.
     reads: ClassVar[frozenset[str]] = frozenset()
-    # The kinds of operations of which none need be ok. Of each other kind, at least one must be.
+    # The kinds of operations that may all fail. Every other kind needs at least one ok.
     may_all_fail: ClassVar[frozenset[str]] = frozenset()
     remark: ClassVar[str] = ""  # explains the names of operations in the results
-    service: ClassVar[str] = ""  # in which nodes may keep their data
+    service: ClassVar[str] = ""  # the service in which nodes may keep their data; "" for none
     is_linearizable: ClassVar[bool] = False  # whether each read must find the latest write
     is_stateful: ClassVar[bool] = True  # whether nodes must remember what clients sent
     final_operation: ClassVar[str | None] = None  # each thread does it after the recovery
@@ -91,13 +91,13 @@ class Workload(ABC):
 
     @classmethod
     def knows(cls, f: str) -> bool:
-        """Returns whether an operation has this name: a coroutine of the workload's own."""
+        """Returns whether `f` names an operation, which is a coroutine that a subclass adds."""
         is_operation = iscoroutinefunction(getattr(cls, f, None)) and not hasattr(Workload, f)
         return is_operation or f in cls.may_all_fail
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         self.random, self.settings = rng, settings
-        self._turn = 0  # the thread after the last one that started an operation
+        self._next_thread = 0  # where the round robin continues
 
     async def set_up(  # noqa: B027 (few workloads need it)
         self, client: Client, node_ids: Sequence[str]
@@ -113,7 +113,7 @@ class Workload(ABC):
 
         `now` is in seconds since the start of the run.
         """
-        return Next(self.in_turn(free), *self.draw())
+        return Next(self.round_robin(free), *self.draw())
 
     async def finish(self, threads: Sequence[Do]) -> None:
         """Does the last operations of all threads, when the nodes have recovered."""
@@ -123,14 +123,14 @@ class Workload(ABC):
     def check(self, history: Sequence[Op]) -> Verdict:
         """Judges a history."""
 
-    def in_turn(self, free: Sequence[Worker]) -> Worker:
+    def round_robin(self, free: Sequence[Worker]) -> Worker:
         """Returns the free worker whose turn it is."""
-        worker = next((worker for worker in free if worker.thread >= self._turn), free[0])
-        self._turn = worker.thread + 1
+        worker = next((worker for worker in free if worker.thread >= self._next_thread), free[0])
+        self._next_thread = worker.thread + 1
         return worker
 
 
-def a_list(reply: Body, key: str) -> list[Any] | None:
+def expect_list(reply: Body, key: str) -> list[Any] | None:
     """Returns a list in a reply. Null is allowed, as in Maelstrom."""
     value = reply[key]
     if value is not None and not isinstance(value, list):
@@ -139,7 +139,7 @@ def a_list(reply: Body, key: str) -> list[Any] | None:
     return value
 
 
-def an_integer(reply: Body, key: str) -> int:
+def expect_integer(reply: Body, key: str) -> int:
     """Returns an integer in a reply."""
     value = reply[key]
     if type(value) is not int:  # true and 1.0 are no integers
