@@ -14,9 +14,9 @@ from ..files.history import Op, paired, shorten, to_txt
 from ..files.life import leader
 from .record import Record
 
-RECENT = 20  # operations whose median latency is shown
+LATENCY_WINDOW_OPS = 20  # the progress line shows the median of this many latest latencies
 GREEN, RED, YELLOW = "\x1b[32m", "\x1b[31m", "\x1b[33m"
-LONG = 300  # characters of an operation that is printed
+MAX_OPERATION_CHARS = 300
 
 
 class Console:
@@ -29,12 +29,13 @@ class Console:
 
     def __init__(self, is_quiet: bool = False) -> None:
         self._is_quiet = is_quiet  # prints nothing
-        self.log: list[str] = []  # all lines, also those that are not shown
+        self.log: list[str] = []  # all lines, including the hidden ones
         self._out = sys.stdout  # a simulated node redirects sys.stdout during its turns
-        self._live = self._out.isatty() and os.environ.get("TERM") != "dumb"
-        self._colours = self._live and not os.environ.get("NO_COLOR")  # https://no-color.org
+        self._is_terminal = self._out.isatty() and os.environ.get("TERM") != "dumb"
+        # NO_COLOR: see https://no-color.org
+        self._has_colours = self._is_terminal and not os.environ.get("NO_COLOR")
         self._progress = ""
-        self.progress_interval = 0.2 if self._live else 5.0  # seconds
+        self.progress_interval = 0.2 if self._is_terminal else 5.0  # seconds
         self.lost: OSError | None = None
 
     def info(self, thread: str, text: str) -> None:
@@ -46,21 +47,21 @@ class Console:
         """Prints an event of the history, as shown in Maelstrom's tutorial."""
         if not self._is_quiet:
             name = worker if isinstance(worker, str) else f"worker {worker}"
-            self.info(f"jepsen {name}", f"jepsen.util: {shorten(to_txt(op), LONG)}")
+            self.info(f"jepsen {name}", f"jepsen.util: {shorten(to_txt(op), MAX_OPERATION_CHARS)}")
 
     def print(self, text: str = "", colour: str = "", is_shown: bool = True) -> None:
         """Prints text above the progress line; the colour is used only on a terminal."""
         self.log.append(f"{text}\n")
         if not is_shown:
             return
-        if colour and self._colours:
+        if colour and self._has_colours:
             text = f"{colour}{text}\x1b[0m"
         clear = "\r\x1b[K" if self._progress else ""
-        self._write(f"{clear}{text}\n{self._progress}", flush=self._live)
+        self._write(f"{clear}{text}\n{self._progress}", flush=self._is_terminal)
 
     def progress(self, text: str) -> None:
         """Shows the progress; an empty text removes the line."""
-        if self._live:
+        if self._is_terminal:
             # A wider text would wrap into a second line that is never overwritten. The last column
             # stays free, because some terminals wrap as soon as it is filled.
             text = text[: shutil.get_terminal_size().columns - 1]
@@ -71,8 +72,8 @@ class Console:
             self.flush()
 
     def working(self, text: str) -> None:
-        """Shows on a terminal what is being done."""
-        if self._live:
+        """Shows the current activity in the progress line, on a terminal only."""
+        if self._is_terminal:
             self.progress(text)
 
     def flush(self) -> None:
@@ -100,10 +101,10 @@ class Progress:
 
     def __init__(self, record: Record) -> None:
         self._record = record
-        self._events_read = 0  # number of events that have been read
+        self._events_read = 0
         self._invocations: dict[int | str, Op] = {}  # invocations of the operations in progress
         self._completions: Counter[str] = Counter()  # completed operations by type
-        self._latencies: deque[int] = deque(maxlen=RECENT)  # latencies in ns
+        self._latencies: deque[int] = deque(maxlen=LATENCY_WINDOW_OPS)  # latencies in ns
 
     def line(self, now: int, faults: str) -> str:
         """Returns the line; `now` is in ns since the start."""

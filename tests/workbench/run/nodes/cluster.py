@@ -20,19 +20,19 @@ from .guard import guard
 from .process import Process
 from .simulation import SimulatedNode
 
-INIT_TIMEOUT = 10.0  # seconds
-# Longest delay of the first node, in seconds. The real Maelstrom starts it last, so a message from
-# another node may arrive before its init.
-LATE = 0.04
-WATCH = 0.1  # seconds between two looks for processes that have ended
+INIT_TIMEOUT_SECONDS = 10.0
+# The real Maelstrom starts the first node last, so a message from another node may arrive before
+# that node's init. The first node is delayed here, too.
+MAX_START_DELAY_SECONDS = 0.04
+EXIT_POLL_SECONDS = 0.1
 
 
-class Starter(Client):
-    """Sends a node its init. It leaves the network with the reply, before a second one can come."""
+class InitClient(Client):
+    """Sends a node its init. Leaves the network at the first reply, so a second one is noticed."""
 
     def _receive(self, message: Message) -> None:
         super()._receive(message)
-        if self._waiting and self._waiting.done():
+        if self._pending_reply and self._pending_reply.done():
             self._network.close_client(self.client_id, advice.HAD_INIT)
 
 
@@ -52,7 +52,7 @@ class Cluster:
         self.nodes: dict[str, Process | SimulatedNode] = {}
         self._options, self._advice, self._tasks = options, advice, tasks
         self._console, self._on_timeout = console, on_timeout
-        # None: the nodes are no processes
+        # Simulated nodes are not processes, and need no guard.
         self._guard = None if options.simulate else guard()
         args = [word.replace("{run}", str(folder)) for word in options.args]
         command = [str(options.bin), *args]
@@ -73,7 +73,8 @@ class Cluster:
 
         async def start_late() -> None:
             if others:
-                await asyncio.sleep(dice(self._options.seed, "start").uniform(0, LATE))
+                rng = dice(self._options.seed, "start")
+                await asyncio.sleep(rng.uniform(0, MAX_START_DELAY_SECONDS))
             await self.restart(first)
 
         if self._guard:
@@ -93,13 +94,13 @@ class Cluster:
         # This empties the node's queue. A kill must not: a simulated one strikes at a later step of
         # the node, which may need its messages for that.
         self.network.start(node_id, node.receive)
-        client = Starter(node_id, self.network, INIT_TIMEOUT, self._on_timeout)
+        client = InitClient(node_id, self.network, INIT_TIMEOUT_SECONDS, self._on_timeout)
         try:
             reply = await client.ask("init", {"node_id": node_id, "node_ids": self.node_ids})
             if reply.get("type") != "init_ok":  # any other fields are fine, as in Maelstrom
                 raise Malformed('its type must be "init_ok"')
         except (NoReply, Refused, Malformed) as error:
-            raise Aborted(advice.no_start(client, error), node_id) from error
+            raise Aborted(advice.describe_failed_start(client, error), node_id) from error
         self.starting.discard(node_id)
 
     async def kill(self, node_id: str) -> None:
@@ -108,12 +109,13 @@ class Cluster:
         self._states.pop(node_id, None)
 
     def pause(self, node_id: str) -> bool:
-        """Pauses a node, unless it waits for its init: the real nemesis waits for init_ok."""
-        if node_id not in self.starting:
-            self._advice.paused.add(node_id)
-            self.nodes[node_id].pause()
-            self.nodes[node_id].log.mark("paused")
-        return node_id not in self.starting
+        """Pauses a node. Returns False for a starting node: the real nemesis waits for init_ok."""
+        if node_id in self.starting:
+            return False
+        self._advice.paused.add(node_id)
+        self.nodes[node_id].pause()
+        self.nodes[node_id].log.mark("paused")
+        return True
 
     def resume(self, node_id: str) -> None:
         self.nodes[node_id].resume()
@@ -122,11 +124,11 @@ class Cluster:
     def set_rate(self, node_id: str, rate: float) -> None:
         """Lets a simulated node's clock run faster or slower than time, by this factor."""
         node = self.nodes[node_id]
-        assert isinstance(node, SimulatedNode)  # see nemesis.ONLY_SIMULATED
+        assert isinstance(node, SimulatedNode)  # see nemesis.SIMULATION_FAULTS
         node.set_rate(rate)
 
     def pipes(self) -> dict[str, Pipes]:
-        """The state of the nodes' pipes. A simulated node has none, and reads all at once."""
+        """Returns the state of each node's pipes. A simulated node has no pipes, and no backlog."""
         return {
             name: node.pipes if isinstance(node, Process) else Pipes()
             for name, node in self.nodes.items()
@@ -134,10 +136,10 @@ class Cluster:
 
     async def _watch_processes(self) -> None:
         while True:
-            await asyncio.sleep(WATCH)
+            await asyncio.sleep(EXIT_POLL_SECONDS)
             for node in self.nodes.values():
                 if isinstance(node, Process):
-                    node.check()
+                    node.abort_if_exited()
 
     def _on_stdout(self, node_id: str, line: bytes) -> None:
         if message := self._advice.parse(node_id, line):

@@ -9,7 +9,7 @@ import re
 import sys
 from abc import ABCMeta
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from ...files.edn import Keyword
@@ -18,22 +18,25 @@ from ...files.journal import Body
 from ...judge.verdict import UNKNOWN, VALID, Verdict, reason
 from .workload import Settings, Workload
 
-_MODULES = [importlib.import_module(f"{__name__}.{module.name}")
-            for module in pkgutil.iter_modules(__path__)]  # fmt: skip
-# By the argument of -w.
-WORKLOADS: Mapping[str, type[Workload]] = {
-    member.name: member
-    for module in _MODULES
-    for member in vars(module).values()
-    if type(member) is ABCMeta  # in Python 3.10 isinstance takes dict[str, int] for a class, too
-    if issubclass(member, Workload) and hasattr(member, "name")
-    if member.__module__ == module.__name__
-}
 
-DEFAULT = "lin-kv"  # workload of a test without -w, and of histories that fit to several
-UNJUDGED = "nothing was judged"  # topic of a finding
-LOOKED_AT = 1000  # events that tell a history's workload
-MESSAGES = """\
+def _find_workloads() -> Iterator[type[Workload]]:
+    """Yields each workload class with a name that a module of this package defines."""
+    for module_info in pkgutil.iter_modules(__path__):
+        module = importlib.import_module(f"{__name__}.{module_info.name}")
+        for member in vars(module).values():
+            # Not isinstance: in Python 3.10 it takes dict[str, int] for a class, too.
+            if type(member) is not ABCMeta or member.__module__ != module.__name__:
+                continue
+            if issubclass(member, Workload) and hasattr(member, "name"):
+                yield member
+
+
+# By the argument of -w.
+WORKLOADS: Mapping[str, type[Workload]] = {each.name: each for each in _find_workloads()}
+DEFAULT_WORKLOAD = "lin-kv"  # without -w, and for a history that fits several workloads
+UNJUDGED_TOPIC = "nothing was judged"
+MAX_SAMPLE_EVENTS = 1000  # how much of a history is read to guess its workload
+MESSAGES_HELP = """\
 Each request above is followed by its reply. These are the bodies of messages,
 without msg_id and in_reply_to. A whole message is one line on stdin or stdout.
 For example, this is the first request to a node, and its reply:
@@ -46,7 +49,7 @@ A reply's in_reply_to is the msg_id of its request. A node that cannot serve a
 request may reply {"type": "error", "code": 11, "text": "why"}. Code 11 promises
 that nothing was done. Code 13 leaves that open.
 """
-SERVICE = """\
+SERVICE_HELP = """\
 Nodes may keep data in the service SERVICE. A node calls it like another node, and
 it answers with an in_reply_to:
 
@@ -68,15 +71,15 @@ growing number to a key of its own.
 
 
 def description(name: str) -> str:
-    """Returns all that the author of a node must know of a workload."""
+    """Returns a workload's help page: its messages, its rules and its service."""
     workload = WORKLOADS[name]
-    texts = [sys.modules[workload.__module__].__doc__ or name, MESSAGES]
+    texts = [sys.modules[workload.__module__].__doc__ or name, MESSAGES_HELP]
     if workload.service:
-        texts.append(SERVICE.replace("SERVICE", workload.service))
+        texts.append(SERVICE_HELP.replace("SERVICE", workload.service))
     return "\n".join(texts)
 
 
-def wanted(request: Body, name: str = "") -> str:
+def describe_expected_reply(request: Body, name: str = "") -> str:
     """Says which reply a request needs, with the fields that the workload's description shows."""
     type, text = f"{request['type']}_ok", description(name) if name else ""
     example = re.search(rf'^ +{{"type": "{re.escape(type)}"(, .*)}}$', text, re.MULTILINE)
@@ -85,16 +88,16 @@ def wanted(request: Body, name: str = "") -> str:
     return f"The reply that is wanted: {reply}{remark}"
 
 
-def fitting(ops: Sequence[Op]) -> list[str]:
-    """Returns the workloads that have the first operations of a history."""
-    first_ops = clients(ops[:LOOKED_AT])
+def matching_workloads(ops: Sequence[Op]) -> list[str]:
+    """Returns the names of the workloads that could have produced the start of a history."""
+    first_ops = clients(ops[:MAX_SAMPLE_EVENTS])
     return [name for name, workload in WORKLOADS.items() if all(map(workload.has, first_ops))]
 
 
 def judge_history(
     name: str, ops: Sequence[Op], settings: Settings | None = None, cut_short: bool = False
 ) -> Verdict:
-    """Judges a history of this workload. Raises HistoryError if it is none.
+    """Judges a history of this workload. Raises HistoryError for a history of another kind.
 
     A run that was `cut_short` lacks its last operations, so nothing counts as missing.
     Where no operation was ok, nothing was judged. Maelstrom's checkers call that valid.
@@ -116,5 +119,5 @@ def judge_history(
         for error, times in errors.most_common(1):
             why += f": {times} of {len(completions)} ended with {error}"
         results = {**verdict.results, VALID: UNKNOWN, Keyword("why"): [why]}
-        return Verdict(None, results, [replace(reason(why), topic=UNJUDGED)])
+        return Verdict(None, results, [replace(reason(why), topic=UNJUDGED_TOPIC)])
     return verdict
