@@ -37,7 +37,7 @@ from workbench.run.record import Record
 from workbench.run.test import Run
 from workbench.search import workers
 from workbench.search.failure import failure_of, judge_with_rules
-from workbench.search.workers import Aside
+from workbench.search.workers import Background
 
 # Options of the runs. One of the words between | is chosen, and a word before ? half of the time.
 SHAPES = {
@@ -183,11 +183,11 @@ def main(argv: list[str]) -> int:
         done = f"{operations:,} operations, {share:.1%} of them ok"
         return f"{ran:,} of {given.seeds:,} seeds, {pace:,.0f} a minute, {done}"
 
-    aside = Aside(work)
+    background = Background(work)
     try:
         with interruptible():
             while ran < given.seeds:
-                outcome = aside.pipe.recv()
+                outcome = background.pipe.recv()
                 ran, operations, ok = ran + 1, operations + outcome.operations, ok + outcome.ok
                 if outcome.kind:
                     failed[outcome.kind] += 1
@@ -203,7 +203,7 @@ def main(argv: list[str]) -> int:
         stopped = 130
     except EOFError:  # the workers have told why
         stopped = CRASH_STATUS
-    aside.end()
+    background.end()
     console.progress("")
     console.print(progress())
     for kind, seeds in failed.most_common():

@@ -25,7 +25,8 @@ from workbench.run.options import Options
 from workbench.search import report, shared, workers
 from workbench.search.attempt import attempt
 from workbench.search.failure import INVALID, Failure, failure_of
-from workbench.search.finder import Finder, Order
+from workbench.search.finder import Finder
+from workbench.search.goal import Order
 from workbench.search.shared import Usage, in_arguments
 from workbench.search.trials import draw
 
@@ -65,8 +66,8 @@ def test_a_lost_message_is_told_in_a_few_lines(
     monkeypatch.setattr(time, "monotonic", lambda: next(ticks) / 100)  # counts steps, not time
     monkeypatch.setattr(workers, "start", lambda _: AtOnce())
     opts = parsed("broadcast", RIGHT["broadcast"], "no-retry")
-    search = Finder(tmp_path, opts.seed)
-    search.find(Order(opts, 0, 10, Failure(INVALID, [anomaly])))
+    search = Finder(tmp_path, Order(opts, 0, 10, Failure(INVALID, [anomaly])))
+    search.find()
     assert search.best
     if anomaly == "lost":
         texts = [line.text for line in search.best.lines]
@@ -108,6 +109,17 @@ def test_a_right_node_fails_in_no_small_run(name: str, tmp_path: Path) -> None:
     for number in range(20):
         tiny = draw(opts, rng)
         assert not attempt(tiny, tmp_path / str(number)), options.words(tiny)
+
+
+@pytest.mark.parametrize("nodes", [1, 2, 5])
+def test_a_small_test_has_no_more_nodes_than_the_given_one(nodes: int) -> None:
+    given, rng = replace(parsed("echo", RIGHT["echo"]), node_count=nodes), Random(1)
+    assert max(draw(given, rng).node_count for _ in range(200)) == nodes
+
+
+def test_a_small_test_has_the_faults_of_the_given_one_or_none() -> None:
+    given, rng = parsed("broadcast", RIGHT["broadcast"]), Random(1)
+    assert {draw(given, rng).nemesis for _ in range(200)} == {given.nemesis, ()}
 
 
 def wrong(folder: Path) -> Path:

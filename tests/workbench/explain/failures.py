@@ -13,8 +13,8 @@ from ..files.finding import Finding
 from ..files.history import shorten
 from ..run.record import Record
 
-MOST = 3
-LENGTH = 300  # characters kept of an error
+MAX_ERRORS = 3
+MAX_ERROR_CHARS = 300
 
 
 def live(record: Record) -> Iterator[Finding]:
@@ -25,7 +25,7 @@ def live(record: Record) -> Iterator[Finding]:
 
 
 def failures(record: Record) -> Iterator[Finding]:
-    """Nodes reported errors, and went on. In an invalid run this finding comes first."""
+    """Reports the errors after which nodes went on. In an invalid run they come first."""
     for finding in failures_in_logs(record.folder, record.facts.early):
         yield replace(finding, severity=record.cause_or("note"))
 
@@ -44,13 +44,13 @@ def failures_in_logs(folder: Path, known_text: str = "") -> Iterator[Finding]:
     new_failures = [
         (failure, nodes)
         for failure, nodes in groups.values()
-        if not (shorten(failure.error, LENGTH) in known_text and failure.place in known_text)
+        if not (shorten(failure.error, MAX_ERROR_CHARS) in known_text and failure.place in known_text)
     ]
-    for failure, nodes in new_failures[:MOST]:
+    for failure, nodes in new_failures[:MAX_ERRORS]:
         errors = f"{nodes.total():,} errors" if nodes.total() > 1 else "an error"
         place = f" at {failure.place}" if failure.place else ""
         yield Finding(
-            f"{', '.join(nodes)} reported {errors}{place}: {shorten(failure.error, LENGTH)}",
+            f"{', '.join(nodes)} reported {errors}{place}: {shorten(failure.error, MAX_ERROR_CHARS)}",
             f"    see {', '.join(f'node-logs/{node}.log' for node in nodes)}",
             "note", node=next(iter(nodes)), topic=f"{failure}",
         )  # fmt: skip

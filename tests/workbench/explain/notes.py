@@ -16,17 +16,16 @@ from ..run.services import SERVICE_TYPES
 from .reasons import TIMED_OUT
 
 MSG_ID = re.compile(r', "msg_id": \d+|"msg_id": \d+, ')
-RATE_KEPT = 0.8  # a run with a smaller share of the requested operations reports its rate
-# A storm: so many equal messages between two nodes in a second, and for each operation.
-OFTEN, MANY = 100, 10
-FLOOD = 5_000  # messages between servers in a second, with which requests may time out
+MIN_RATE_SHARE = 0.8  # a run that reaches less of --rate says so
+STORM_PER_SECOND, STORM_PER_OPERATION = 100, 10  # equal messages between two nodes
+FLOOD_PER_SECOND = 5_000  # messages between servers, with which requests may time out
 # Goals of Fly.io's challenges for 25 nodes and a latency of 100 ms. All figures must be lower:
 # messages between servers for an operation, median and maximum of the stable latencies in ms.
 GOALS = {"3d": (30, 400, 600), "3e": (20, 1000, 2000)}
 
 
-def no_talk(record: Record) -> Iterator[Finding]:
-    """The nodes must share the clients' data, but talk neither directly nor through a service."""
+def isolated_nodes(record: Record) -> Iterator[Finding]:
+    """Reports nodes that must share data, but talk neither directly nor through a service."""
     links = {(message.src, message.dest) for message in record.between_servers
              if message.src != message.dest}  # fmt: skip
     users_by_service = Counter(dest for _, dest in links if dest in SERVICE_TYPES)
@@ -60,12 +59,12 @@ def goals(record: Record) -> Iterator[Finding]:
 
 
 def missed_rate(record: Record) -> Iterator[Finding]:
-    """The clients could not keep the rate, or had none."""
+    """Notes if the clients could not keep the rate, or had none."""
     options, events = record.options, clients(record.history)
     invocations = sum(op.type == "invoke" for op in events)
     # The last operation may be due so close to the end that it is not started.
-    minimum = 0 if options.operations else RATE_KEPT * options.rate * options.time_limit - 1
-    is_kept = invocations >= minimum
+    minimum = MIN_RATE_SHARE * options.rate * options.time_limit - 1
+    is_kept = options.operations or invocations >= minimum
     if not (record.facts.early or options.rate or record.history):
         yield Finding("The clients sent nothing, because of --rate 0.", severity="note")
     if record.facts.early or is_kept:
@@ -80,10 +79,10 @@ def missed_rate(record: Record) -> Iterator[Finding]:
 
 
 def storm(record: Record) -> Iterator[Finding]:
-    """Nodes send each other the same messages again and again, or more than they can read."""
+    """Reports nodes that send the same message again and again, or more than they can read."""
     count = get(record.results, "stats", "count") or 0
     per_op = get(record.results, "net", "servers", "msgs-per-op") or 0
-    if per_op <= MANY:
+    if per_op <= STORM_PER_OPERATION:
         return
     messages = [message for message in record.between_servers if message.sent <= record.gap[0]]
     counts = Counter(
@@ -92,8 +91,9 @@ def storm(record: Record) -> Iterator[Finding]:
     (src, dest, body), times = next(iter(counts.most_common(1)), (("", "", ""), 0))
     seconds = (messages[-1].sent - messages[0].sent) / SECOND if messages else 0
     per_second = per_op * count * SECOND / max(record.facts.end, SECOND)
-    is_flood = per_second > FLOOD and record.facts.unanswered and not record.options.simulate
-    if is_flood or times > max(OFTEN * seconds, MANY * count):
+    has_real_timeouts = record.facts.unanswered and not record.options.simulate
+    is_flood = per_second > FLOOD_PER_SECOND and has_real_timeouts
+    if is_flood or times > max(STORM_PER_SECOND * seconds, STORM_PER_OPERATION * count):
         yield Finding(
             f"The nodes sent {per_op:,.0f} messages an operation, this one most often: {src} sent "
             f"it to {dest} {times:,} times: {shorten(body, SHOWN)}",

@@ -19,18 +19,18 @@ from ..run.results import ABORTED_PREFIX
 from ..run.workloads import UNJUDGED_TOPIC, describe_expected_reply
 
 TIMED_OUT = (NET_TIMEOUT, f"{INDETERMINATE_PREFIX}Client read timeout")
-MOST = 4  # reasons that are told
-MOST_ENDS = 3  # different errors in a sentence
+MAX_REASONS = 4  # that are told
+MAX_OUTCOMES = 3  # different ones in a sentence
 FIRST_CUSTOM_CODE = 1000  # the first code of errors that a program may define
-MOST_NAMED = 10  # processes in a sentence
-FEW = 3  # operations after which one should have been ok
-PATIENCE = 5 * SECOND  # ns in which right nodes may elect a leader, and keys get their values
-MANY = 0.1  # part of the operations without a good reply that is told
-DATA = {*map(Keyword, (ERRORS[code][0] for code in (20, 21, 22)))}  # errors that the data explain
+MAX_PROCESSES = 10  # in a sentence
+FAILURES_FOR_ALERT = 3  # of one kind of operation, while none was ok
+WARM_UP = 5 * SECOND  # in which right nodes may elect a leader, and keys get their values
+NOTABLE_FAILURE_SHARE = 0.1  # of the operations
+DATA_ERRORS = {Keyword(ERRORS[code][0]) for code in (20, 21, 22)}  # such as key-does-not-exist
 
 
 def reasons(record: Record) -> Iterator[Finding]:
-    """A node broke a rule, the run was aborted or cut short, or the checker found a fault."""
+    """Yields the reasons for the verdict: a broken rule, an early end, or the checker's."""
     facts = record.facts
     if facts.broken:  # by a warning of the checker, by a rule of Raft, or during the run
         matches = (finding for finding in facts.judged if finding.text == facts.broken)
@@ -49,16 +49,16 @@ def reasons(record: Record) -> Iterator[Finding]:
         findings = [finding for finding in findings if finding.topic != UNJUDGED_TOPIC]
     # Reasons come first, and among them those that name operations.
     findings.sort(key=lambda finding: (finding.severity != "reason", not finding.operations))
-    for finding in findings[:MOST]:
+    for finding in findings[:MAX_REASONS]:
         # The last line may be advice, which may be code.
         end = "" if finding.text.endswith(".") or "\n" in finding.text else "."
         yield replace(finding, text=f"{finding.text}{end}")
-    if findings[MOST:]:
+    if findings[MAX_REASONS:]:
         yield Finding("More reasons are in results.edn.", severity="note")
 
 
 def never_ok(record: Record) -> Iterator[Finding]:
-    """Operations of a kind were never ok, or fewer were ok than --availability asks for."""
+    """Reports each kind of operation that was never ok, and a missed --availability."""
     events = clients(record.history)
     ok_kinds, kinds = {op.f for op in events if op.type == "ok"}, {op.f for op in events}
     if record.facts.early or (
@@ -79,14 +79,14 @@ def never_ok(record: Record) -> Iterator[Finding]:
             remedy = f"{expected_reply}, to {request.shown}"
         claim = "was ok, so the test cannot be valid" if record.facts.end else "has been ok yet"
         yield Finding(
-            f"No {subject} {claim}: {_ends(record, ops)}.",
+            f"No {subject} {claim}: {_outcomes(record, ops)}.",
             remedy, "reason", operations=tuple(op.index for op in ops[:2]),
         )  # fmt: skip
     if ok_kinds and record.results and get(record.results, "availability", "valid?") is not True:
         part = get(record.results, "availability", "ok-fraction") or 0
         yield Finding(
             f"Only {part:.1%} of the operations were ok, too few for --availability: "
-            f"{_ends(record, events)}.", _advice_on_codes(events), "reason",
+            f"{_outcomes(record, events)}.", _advice_on_codes(events), "reason",
         )  # fmt: skip
 
 
@@ -97,30 +97,30 @@ def never_ok_so_far(record: Record) -> str:
     """
     events = clients(record.history)
     ok_kinds = {op.f for op in events if op.type == "ok"} | record.workload.may_all_fail
-    failures = [op for op in events if op.type in ("fail", "info") and not _is_of_data(op)]
-    if record.options.nemesis or record.history[-1].time < record.facts.start + PATIENCE:
+    failures = [op for op in events if op.type in ("fail", "info") and not _is_data_error(op)]
+    if record.options.nemesis or record.history[-1].time < record.facts.start + WARM_UP:
         failures = [op for op in failures if op.error == MALFORMED]
     count = max(Counter(op.f for op in failures if op.f not in ok_kinds).values(), default=0)
-    return "\n".join(map(str, never_ok(record))) if count >= FEW else ""
+    return "\n".join(map(str, never_ok(record))) if count >= FAILURES_FOR_ALERT else ""
 
 
-def _is_of_data(op: Op) -> bool:
+def _is_data_error(op: Op) -> bool:
     """Whether an operation has failed because of the data, such as a key that does not exist."""
-    return isinstance(op.error, list) and bool(DATA.intersection(op.error[:1]))
+    return isinstance(op.error, list) and bool(DATA_ERRORS.intersection(op.error[:1]))
 
 
-def not_ok(record: Record) -> Iterator[Finding]:
-    """Many operations were not ok, and not because of the data."""
+def many_failures(record: Record) -> Iterator[Finding]:
+    """Notes if many operations were not ok, and not because of the data."""
     events = clients(record.history)
     completions = [op for op in events if op.type != "invoke"]
-    failures = [op for op in completions if op.type != "ok" and not _is_of_data(op)]
+    failures = [op for op in completions if op.type != "ok" and not _is_data_error(op)]
     if record.facts.early or record.options.is_small:
         return
     if not all(get(record.results, part, "valid?") for part in ("stats", "availability")):
         return  # `never_ok` says it
-    if len(failures) > MANY * len(completions):
+    if len(failures) > NOTABLE_FAILURE_SHARE * len(completions):
         share = f"{len(failures):,} of {len(completions):,}"
-        text = f"{share} operations got no good reply: {_ends(record, failures)}."
+        text = f"{share} operations got no good reply: {_outcomes(record, failures)}."
         yield Finding(text, _advice_on_codes(failures), "note")
 
 
@@ -134,7 +134,7 @@ def _advice_on_codes(events: Sequence[Op]) -> str:
     return f"After such a code an operation may have been done. These codes exclude that: {codes}"
 
 
-def _ends(record: Record, events: Sequence[Op]) -> str:
+def _outcomes(record: Record, events: Sequence[Op]) -> str:
     """Says how the operations ended that were not ok: the most common ends first."""
     # Ends that differ only in numbers count as one, in the words of the first.
     counts, wordings = Counter[str](), dict[str, str]()
@@ -147,8 +147,8 @@ def _ends(record: Record, events: Sequence[Op]) -> str:
                 end = f"got {_describe_error(call.reply.content)}"
             counts[wordings.setdefault(re.sub(r"\d+", "0", end), end)] += 1
     total = counts.total()
-    kinds = [f"{count:,} of {total:,} {end}" for end, count in counts.most_common(MOST_ENDS)]
-    return ", ".join([*kinds, "..."] if len(counts) > MOST_ENDS else kinds) or "none has ended"
+    kinds = [f"{count:,} of {total:,} {end}" for end, count in counts.most_common(MAX_OUTCOMES)]
+    return ", ".join([*kinds, "..."] if len(counts) > MAX_OUTCOMES else kinds) or "none has ended"
 
 
 def _describe_error(error: Body) -> str:
@@ -160,13 +160,13 @@ def _describe_error(error: Body) -> str:
     return f"the error {shown(code)}{name}, {shown(error.get('text'))}"
 
 
-def whose_clients(record: Record) -> Iterator[Finding]:
+def client_names(record: Record) -> Iterator[Finding]:
     """Names the clients of the processes in the reasons, as messages do, and their nodes."""
     indices = {index for finding in record.facts.judged for index in finding.operations}
     names = {int(op.process): f"{record.client_of(op)} of {record.options.node_of(int(op.process))}"
              for op in record.history if op.index in indices}  # fmt: skip
     if names and record.options.node_count > 1:
-        processes = sorted(names)[:MOST_NAMED]
+        processes = sorted(names)[:MAX_PROCESSES]
         text = ", ".join(f"process {process} is client {names[process]}" for process in processes)
         yield Finding(f"P{text[1:]}.", severity="reason")
 

@@ -16,17 +16,17 @@ from ..run.record import Call, Record, Unanswered
 from ..run.services import SERVICE_TYPES
 from ..run.workloads import describe_expected_reply
 
-ANOTHER = re.compile("current value (.*) is not (.*)")  # the text of error 22
-LOOKED_AT = 300 * MILLISECOND  # a process may have read something so long before the bench saw it
+CAS_ERROR_TEXT = re.compile("current value (.*) is not (.*)")  # the text of error 22
+PIPE_LAG = 300 * MILLISECOND  # a process may have read something so long before the bench saw it
 # Advice on flushing stdout, which these languages buffer if it is a pipe.
-FLUSH = (
+HOW_TO_FLUSH = (
     "(Python: print(text, flush=True), Go: writer.Flush(), Java: out.flush(), Ruby: $stdout.sync = "
     "true, Perl: $| = 1, C: fflush(stdout))"
 )
 
 
 def before_init(record: Record) -> Iterator[Finding]:
-    """A node that did not answer its init had got another message before it."""
+    """Reports the message that a node got before its init, if it did not answer the init."""
     inbox = [message for message in record.messages if message.dest == record.facts.node]
     inits = (message for message in inbox if message.type == "init")
     init = next((message for message in inits if record.is_client(message.src)), None)
@@ -44,7 +44,7 @@ def before_init(record: Record) -> Iterator[Finding]:
 
 
 def unknown_to_a_service(record: Record) -> Iterator[Finding]:
-    """A node sends a service a request that this service does not answer."""
+    """Reports each request to a service that has a type which this service does not answer."""
     for request in record.messages:
         if request.dest in SERVICE_TYPES and request.type not in SERVICE_TYPES[request.dest]:
             yield Finding(
@@ -55,12 +55,12 @@ def unknown_to_a_service(record: Record) -> Iterator[Finding]:
             )  # fmt: skip
 
 
-def other_type(record: Record) -> Iterator[Finding]:
-    """A cas in a service expects "3", a string, where the value is the integer 3."""
+def string_for_number(record: Record) -> Iterator[Finding]:
+    """Reports a cas in a service that expects the string "3" where the value is the integer 3."""
     for call in record.calls.values():
         request, reply = call.request, call.reply
         if request.dest in SERVICE_TYPES and reply and reply.type == "error":
-            match = ANOTHER.fullmatch(str(reply.content.get("text")))
+            match = CAS_ERROR_TEXT.fullmatch(str(reply.content.get("text")))
             value, expected = match.groups() if match else ("", "")
             number = value.strip('"')
             if value != expected and number == expected.strip('"') and number.isdecimal():
@@ -73,7 +73,7 @@ def other_type(record: Record) -> Iterator[Finding]:
 
 
 def unknown_to_a_node(record: Record) -> Iterator[Finding]:
-    """A node answers a request of another one with the error 10, not-supported."""
+    """Notes each request that a node has refused another node with error 10, not-supported."""
     for call in record.calls.values():
         request, reply = call.request, call.reply
         is_internal = record.is_node(request.src) and record.is_node(request.dest)
@@ -88,13 +88,13 @@ def unknown_to_a_node(record: Record) -> Iterator[Finding]:
 
 def unanswered(record: Record) -> Iterator[Finding]:
     """Says what became of each request that the run needed, and that got no reply in time."""
-    for timeout, call in _needed(record):
+    for timeout, call in _needed_requests(record):
         findings = (fate(record, timeout, call) for fate in FATES)
         if finding := next(filter(None, findings), None):
             yield finding
 
 
-def _needed(record: Record) -> Iterator[tuple[Unanswered, Call]]:
+def _needed_requests(record: Record) -> Iterator[tuple[Unanswered, Call]]:
     """Yields the requests without a reply that matter.
 
     In a whole run they are those of operations that were never ok, and the last reads.
@@ -115,8 +115,8 @@ def _needed(record: Record) -> Iterator[tuple[Unanswered, Call]]:
 # The possible fates of a request: only the first one that is proven is reported
 
 
-def _mismatched(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
-    """A reply has no in_reply_to, or a wrong one, or goes to the node itself."""
+def _misaddressed_reply(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
+    """Reports a reply that has no in_reply_to, or a wrong one, or goes to the node itself."""
     request = call.request
     for message in record.sent_by(request.dest, request.sent, timeout.time):
         id = message.in_reply_to
@@ -140,22 +140,22 @@ def _mismatched(record: Record, timeout: Unanswered, call: Call) -> Finding | No
     return None
 
 
-def _unsent(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
-    """The node printed a reply without a newline at its end, has closed its stdout, or is mute."""
+def _stuck_output(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
+    """Reports a reply without a newline, a closed stdout, or a node that has printed nothing."""
     request, node = call.request, call.request.dest
     pipes = timeout.pipes[node]
     if pipes.unended:
-        size = f"{pipes.unended:,} byte{'s' * (pipes.unended > 1)}"
+        size = "1 byte" if pipes.unended == 1 else f"{pipes.unended:,} bytes"
         why = f"{node} printed {size} on stdout without a newline at their end: {pipes.rest}"
         remedy = "end each message with a newline"
     elif pipes.is_closed:
         why, remedy = f"{node} closed its stdout, so no reply can come", "keep it open"
     elif request.type == "init" and not (
-        pipes.deaf_since is not None  # `_deaf` tells it
+        pipes.deaf_since is not None  # `_unread_input` tells it
         or record.sent_by(node, request.sent, timeout.time)
         or f"{node} src" in record.facts.live  # it sent under other names
     ):
-        why = f"nothing has come from its stdout. Answer init, and flush stdout {FLUSH}"
+        why = f"nothing has come from its stdout. Answer init, and flush stdout {HOW_TO_FLUSH}"
         remedy = describe_expected_reply(request.content)
     else:
         return None
@@ -163,20 +163,20 @@ def _unsent(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
     return Finding(text, remedy, node=node, time=timeout.time, topic=node)
 
 
-def _deaf(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
-    """The node has read nothing since the request came. Names the nodes it waits for, too."""
+def _unread_input(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
+    """Reports a node that has read nothing since the request came, and those that it waits for."""
     request, node, texts = call.request, call.request.dest, dict[str, str]()
     arrival = request.received[0] if request.received else timeout.time
     while node in timeout.pipes and node not in texts:
         since = timeout.pipes[node].deaf_since
-        if since is None or since > arrival + LOOKED_AT:
+        if since is None or since > arrival + PIPE_LAG:
             break
-        if _stop(record, node, arrival, timeout.time):
+        if _first_stop(record, node, arrival, timeout.time):
             break
         texts[node] = f"{node} has read nothing from its stdin since {since / SECOND:.1f} s"
         messages = record.sent_by(node, 0, timeout.time)
         last_call = record.calls.get(messages[-1].id) if messages else None
-        if not last_call or abs(last_call.request.sent - since) > LOOKED_AT:
+        if not last_call or abs(last_call.request.sent - since) > PIPE_LAG:
             break
         texts[node] += f", when it had sent {last_call.request.dest} {last_call.request.shown}"
         if last_call.is_answered(timeout.time):
@@ -193,15 +193,15 @@ def _deaf(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
     return Finding(text, remedy, node=request.dest, time=request.sent, messages=ids, topic=topic)
 
 
-def _silent(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
-    """The node got the reply to a request of its own, and has sent nothing since."""
+def _stalled_handler(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
+    """Reports a node that got the reply to a request of its own, and has sent nothing since."""
     request, node = call.request, call.request.dest
     messages = record.sent_by(node, request.sent, timeout.time)
     last_call = record.calls.get(messages[-1].id) if messages else None
     arrival = request.received[0] if request.received else math.inf  # it may have been down
-    if arrival > timeout.time - LOOKED_AT or _stop(record, node, request.sent, timeout.time):
+    if arrival > timeout.time - PIPE_LAG or _first_stop(record, node, request.sent, timeout.time):
         return None
-    if not last_call or not last_call.reply or not last_call.is_answered(timeout.time - LOOKED_AT):
+    if not last_call or not last_call.reply or not last_call.is_answered(timeout.time - PIPE_LAG):
         return None
     reply = last_call.reply
     text = (
@@ -214,8 +214,8 @@ def _silent(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
     return Finding(text, remedy, node=node, time=request.sent, messages=ids, topic=topic)
 
 
-def _stopped(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
-    """The request had not reached the node, or the node was killed or paused meanwhile.
+def _absent_node(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
+    """Reports a request that did not reach its node in time, or whose node was killed or paused.
 
     That says nothing about why a run ended early.
     """
@@ -226,7 +226,7 @@ def _stopped(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
         text = f"{node} was down, and did not get {request.shown}"
     elif not request.received or request.received[0] > timeout.time:
         text = f"{node} had not yet got {request.shown} when its client gave up"
-    elif stop := _stop(record, node, request.received[0], timeout.time):
+    elif stop := _first_stop(record, node, request.received[0], timeout.time):
         time, change = stop
         moment = f"{time / SECOND:.2f} s"
         text = f"{node} was {change} at {moment}, before it had answered {request.shown}"
@@ -236,7 +236,7 @@ def _stopped(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
     return Finding(text, node=node, time=request.sent, messages=(request.id,), topic=topic)
 
 
-def _stop(record: Record, node: str, start: int, end: int) -> tuple[int, str] | None:
+def _first_stop(record: Record, node: str, start: int, end: int) -> tuple[int, str] | None:
     """Returns the time and kind of the first kill or pause in effect between `start` and `end`."""
     stop = None
     for time, name, change in life.changes(record.history):
@@ -249,5 +249,5 @@ def _stop(record: Record, node: str, start: int, end: int) -> tuple[int, str] | 
 
 
 FATES: tuple[Callable[[Record, Unanswered, Call], Finding | None], ...] = (
-    _mismatched, _unsent, _deaf, _stopped, _silent,
+    _misaddressed_reply, _stuck_output, _unread_input, _absent_node, _stalled_handler,
 )  # fmt: skip

@@ -10,8 +10,8 @@ from ..clock import milliseconds
 from ..files.history import OUTCOMES, Op, Operation, clients, operations
 from ..judge.verdict import Results, get
 
-HEADS = ("", "operations", "ok", "failed", "unknown", "median", "p95", "max")
-PARTS = (0.5, 0.95, 1)  # quantiles of the latencies: median, p95, max
+COLUMNS = ("", "operations", "ok", "failed", "unknown", "median", "p95", "max")
+QUANTILES = (0.5, 0.95, 1)  # quantiles of the latencies: median, p95, max
 
 
 def quantile(sorted_numbers: Sequence[float], part: float) -> float:
@@ -49,12 +49,12 @@ def table(all_ops: Iterable[Operation]) -> list[list[str]]:
     rows = sorted(kinds.items())
     if len(rows) > 1:
         rows.append(("all", [op for ops in kinds.values() for op in ops]))
-    cells = [[*HEADS]]
+    cells = [[*COLUMNS]]
     for name, ops in rows:
         count = Counter(op.type for op in ops)
         latencies = sorted(op.latency for op in ops if op.type == "ok")
         numbers = [len(ops), *(count[type] for type in OUTCOMES)]
-        times = [milliseconds(quantile(latencies, part)) if latencies else "-" for part in PARTS]
+        times = [milliseconds(quantile(latencies, part)) if latencies else "-" for part in QUANTILES]
         cells.append([name, *(f"{number:,}" for number in numbers), *times])
     return cells
 

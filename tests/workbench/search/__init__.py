@@ -7,7 +7,9 @@ A failure is a *guess* if it was found in other circumstances than those of the 
 had less time to recover, or were simulated, both of which is faster. Each small test is repeated
 before it is shown. That proves a guess, and tells how often the test fails.
 
-    finder    the loop of the search: which test is tried next, and which run is the best
+    finder    the loop of the search: it runs tests, and repeats those that may be shown
+    goal      says which run is the better one, and which is good enough
+    explorer  chooses the next test to try
     trials    draws new tests, and shrinks one that failed
     attempt   runs one test
     failure   says how a test failed
@@ -23,6 +25,7 @@ import shutil
 import tempfile
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 
@@ -35,18 +38,17 @@ from ..run.record import Record
 from . import report
 from .attempt import SmallRun, until_failure
 from .failure import Failure, failure_of
-from .finder import LOOK, Finder, Order
+from .finder import POLL_SECONDS, serve
+from .goal import Order
 from .shared import in_arguments
-from .workers import Aside
+from .workers import Background
 
-# Longest search after a test in seconds, by whether it was valid, and whether it was simulated
-SECONDS = {(False, True): 10.0, (False, False): 15.0, (True, True): 5.0, (True, False): 0.0}
-SHORT = 10.0  # seconds of a test; a shorter one is over before much is found
-FIRST = 3.0  # longest time in seconds for which a test waits for the search
-LONGEST = 5.0  # seconds of the longest test beside another one
-MOSTLY = 0.9  # part of the operations that were ok, without which other faults matter more
-MANY = 5_000  # events, by which each kind of operation has been ok
-FEW = 12  # lines or messages of a run that needs no smaller one
+MIN_TIME_LIMIT = 10.0  # seconds; a shorter test is over before a search beside it finds much
+MAX_HEAD_START = 3.0  # seconds for which a test waits for the search
+MAX_SMALL_TEST_SECONDS = 5.0  # beside another test
+HEALTHY_OK_SHARE = 0.9  # of the operations; with fewer, common faults matter more than rare ones
+MAX_EVENTS_WATCHED = 5_000  # to look at a longer history would disturb the test
+SHORT_RUN_LINES = 12  # a run with so few lines or messages needs no smaller one
 
 
 class Search:
@@ -57,30 +59,31 @@ class Search:
 
     def __init__(self, test: Record, console: Console) -> None:
         self._test, self._console = test, console
-        self._aside: Aside | None = None
-        self._runs = 0  # small tests that were tried
-        self._is_told = False  # whether the best run was shown while the test ran
+        self._background: Background | None = None
+        self._test_count = 0  # small tests that were tried
+        self._was_shown = False  # whether the best run was shown while the test ran
         self.best: SmallRun | None = None
         options = test.options
+        self._short_test = replace(options, time_limit=MAX_SMALL_TEST_SECONDS)
         has_operations = options.rate > 0 and not options.is_small
-        self._is_wanted = store.wants_report() and options.search != 0 and has_operations
-        if self._is_wanted and (path := in_arguments(options)):
-            self._refuse(path)
+        self._is_enabled = store.wants_report() and options.search != 0 and has_operations
+        if self._is_enabled and (path := in_arguments(options)):
+            self._disable(path)
 
-    def _refuse(self, shared: str) -> None:
+    def _disable(self, shared: str) -> None:
         """Does without small tests, since their nodes would share this, and disturb each other."""
-        advice = "; {run} in a path stands for the folder of its test" * ("/" in shared)
+        advice = "; {run} in a path stands for the folder of its test" if "/" in shared else ""
         self._console.info("workbench", f"no small tests, whose nodes would share {shared}{advice}")
-        self._is_wanted = False
+        self._is_enabled = False
 
-    def _order(self, order: Order) -> Connection:
+    def _send_order(self, order: Order) -> Connection:
         """Sends an order to the process, which is started if need be. Returns its pipe."""
-        if not self._aside:
+        if not self._background:
             folder = Path(tempfile.mkdtemp(prefix="small-"))  # short, as nodes may limit a path
-            self._aside = Aside(Finder(folder, self._test.options.seed).work, folder)
+            self._background = Background(partial(serve, folder), folder)
         with suppress(ConnectionError):
-            self._aside.pipe.send(order)
-        return self._aside.pipe
+            self._background.pipe.send(order)
+        return self._background.pipe
 
     def before(self) -> None:
         """Begins to search before a test of real nodes, and waits a little for a result.
@@ -88,9 +91,9 @@ class Search:
         A short test needs no search beside it.
         """
         options = self._test.options
-        if self._is_wanted and not options.simulate and options.time_limit >= SHORT:
-            self._given = replace(options, time_limit=min(options.time_limit, LONGEST))
-            if self._order(Order(self._given)).poll(min(FIRST, options.time_limit / 6)):
+        if self._is_enabled and not options.simulate and options.time_limit >= MIN_TIME_LIMIT:
+            head_start = min(MAX_HEAD_START, options.time_limit / 6)
+            if self._send_order(Order(self._short_test)).poll(head_start):
                 self._receive()
 
     async def beside(self) -> None:
@@ -98,21 +101,24 @@ class Search:
 
         That is the first fault of a message, operations of which none is ok, and a small test.
         """
-        test, topics, start = self._test, set[str](), None  # those that were told
+        alerts, startup = [self._first_fault, self._never_ok], None
         while True:
-            await asyncio.sleep(max(LOOK, now() / 20))  # to look at a long history takes longer
-            faults = (fault for fault in test.facts.live.values() if fault.severity == "warning")
-            for topic, text in ("fault", next(map(str, faults), "")), ("kind", self._never_ok()):
-                if text and topic not in topics:
+            await asyncio.sleep(max(POLL_SECONDS, now() / 20))  # a long history takes longer
+            for alert in [*alerts]:
+                if text := alert():
                     self._tell(text)
-                    topics.add(topic)
-            if self._aside and start is None and (start := until_ok(test)) is not None:
-                self._order(Order(self._given, start))
-            if self._aside and self._aside.pipe.poll():
+                    alerts.remove(alert)  # each is told once
+            if self._background and startup is None and (startup := startup_seconds(self._test)) is not None:
+                self._send_order(Order(self._short_test, startup))
+            if self._background and self._background.pipe.poll():
                 self._receive()
 
+    def _first_fault(self) -> str:
+        findings = self._test.facts.live.values()
+        return next((str(finding) for finding in findings if finding.severity == "warning"), "")
+
     def _never_ok(self) -> str:
-        is_begun = 0 < len(self._test.history) <= MANY  # to look at more would disturb the test
+        is_begun = 0 < len(self._test.history) <= MAX_EVENTS_WATCHED
         return reasons.never_ok_so_far(self._test) if is_begun else ""
 
     def _tell(self, text: str) -> None:
@@ -121,19 +127,19 @@ class Search:
 
     def _receive(self) -> None:
         """Takes what was found, and ends the process."""
-        assert self._aside
+        assert self._background
         with suppress(EOFError, ConnectionError):  # it was killed
-            self.best, self._runs, shared = self._aside.pipe.recv()
+            self.best, self._test_count, shared = self._background.pipe.recv()
             if shared:
-                self._refuse(shared)
+                self._disable(shared)
         if self.best:
             with suppress(OSError):  # a full disk costs no verdict
                 shutil.copytree(self.best.folder, self._test.folder / store.SMALL)
-        self._aside.end()
-        self._aside = None
+        self._background.end()
+        self._background = None
         if self.best and not self._test.facts.end:
             self._tell(f"A small test fails:\n{report.of_small_run(self.best, self._test.folder)}")
-            self._is_told = True
+            self._was_shown = True
 
     def after(self) -> SmallRun | None:
         """Tells the smallest run that failed: a small test, or what matters of the given one.
@@ -143,11 +149,11 @@ class Search:
         """
         run, wanted = self._test, failure_of(self._test)
         lines = [] if self.best else report.of_given_run(run)
-        if self._is_worth_more(wanted, lines):
-            self._go_on(wanted)
-        if self._aside:
-            self._aside.end()
-        if self.best and not self._is_told:
+        if self._is_worth_searching(wanted, lines):
+            self._search_after_test(wanted)
+        if self._background:
+            self._background.end()
+        if self.best and not self._was_shown:
             if wanted and not self.best.failure.is_like(wanted):
                 self._console.print("No small test failed in the same way, but one in another way:")
             self._console.print(report.of_small_run(self.best, run.folder))
@@ -158,36 +164,43 @@ class Search:
                 page.write(run.folder / store.SMALL)
         return self.best
 
-    def _is_worth_more(self, wanted: Failure | None, lines: list[str]) -> bool:
+    def _is_worth_searching(self, wanted: Failure | None, lines: list[str]) -> bool:
         """Tells whether to search after the test, which has this failure and these lines."""
         run, options = self._test, self._test.options
-        if self.best or not self._is_wanted or run.facts.cut_short or self._console.lost:
+        if self.best or not self._is_enabled or run.facts.cut_short or self._console.lost:
             return False
         if wanted:
-            is_short = len(run.messages) <= FEW or 0 < len(lines) <= FEW
+            is_short = len(run.messages) <= SHORT_RUN_LINES or 0 < len(lines) <= SHORT_RUN_LINES
             return bool(run.steps) and not is_short
         # Many tests do the same as a search.
         return options.search is not None or (run.valid is True and options.test_count == 1)
 
-    def _go_on(self, wanted: Failure | None) -> None:
+    def _search_after_test(self, wanted: Failure | None) -> None:
         """Searches after a test. Ctrl-C ends only the search."""
         run = self._test
-        seconds = run.options.search or SECONDS[run.valid is True, run.options.simulate]
+        seconds = run.options.search or _default_seconds(run)
         if not seconds:
-            if (get(run.results, "availability", "ok-fraction") or 0) > MOSTLY:
+            if (get(run.results, "availability", "ok-fraction") or 0) > HEALTHY_OK_SHARE:
                 self._console.print("Rare faults may hide here: --search 60 looks for them.")
             return
         with suppress(Interrupted), interruptible():
-            what = f"Looking for a small test that fails{', too' * bool(wanted)}"
+            what = "Looking for a small test that fails" + (", too" if wanted else "")
             self._console.print(f"{what}: up to {seconds:g} s, or until Ctrl-C")
             self._console.flush()
-            self._order(Order(until_failure(run), until_ok(run) or 0.0, seconds, wanted))
+            self._send_order(Order(until_failure(run), startup_seconds(run) or 0.0, seconds, wanted))
             self._receive()
-        if self._runs and self._is_wanted and not self.best:
-            self._console.print(f"None of {self._runs:,} small tests failed.")
+        if self._test_count and self._is_enabled and not self.best:
+            self._console.print(f"None of {self._test_count:,} small tests failed.")
 
 
-def until_ok(run: Record) -> float | None:
+def _default_seconds(run: Record) -> float:
+    """Returns how long to search after a test without --search."""
+    if run.valid is True:
+        return 5.0 if run.options.simulate else 0.0
+    return 10.0 if run.options.simulate else 15.0
+
+
+def startup_seconds(run: Record) -> float | None:
     """Returns the seconds until the first operation of a run was ok."""
     times = (op.time for op in run.history if op.type == "ok")
     first = next(times, None)

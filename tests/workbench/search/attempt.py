@@ -23,12 +23,12 @@ from ..run.record import Record
 from ..run.schedule import Step
 from ..run.test import Run
 from .failure import Failure, failure_of, judge_with_rules
-from .trials import SHORTEST, rounded
+from .trials import MIN_SECONDS, rounded
 
-MOST_MESSAGES = 10_000  # of a small test; one that has more is stopped
-MISSING = {"errors", "lost", "lost-write", "unseen"}  # anomalies that later reads could undo
+MAX_MESSAGES = 10_000  # of a small test; one that has more is stopped
+CURABLE_ANOMALIES = {"errors", "lost", "lost-write", "unseen"}  # later reads could undo them
 REPEATS = 3  # of a small test that has failed: real nodes may do something else each time
-LATE = 0.5  # seconds that a run may wait for the cores
+MAX_CORE_WAIT = 0.5  # seconds; a run that has waited longer for a core proves nothing
 
 
 class SmallRun(NamedTuple):
@@ -57,10 +57,10 @@ class TooLong(Stop):
 
 
 class LimitedJournal(Journal):
-    """Stops a run that has more than MOST_MESSAGES."""
+    """Stops a run that has more than MAX_MESSAGES."""
 
     def log(self, event: str, message: Message, time: int) -> None:
-        if message["id"] >= MOST_MESSAGES:
+        if message["id"] >= MAX_MESSAGES:
             raise TooLong
         super().log(event, message, time)
 
@@ -68,13 +68,13 @@ class LimitedJournal(Journal):
 def attempt(options: Options, folder: Path) -> SmallRun | None:
     """Runs a test in a folder of its own, which stays only if the test fails."""
     (folder / "node-logs").mkdir(parents=True)
-    run, small, waited = Record(options, folder, journal=LimitedJournal()), None, _waited()
+    run, small, waited = Record(options, folder, journal=LimitedJournal()), None, _core_wait()
     try:
         with _inside(folder):
             Run(run).run()
         judge_with_rules(run)
         # Where the cores are busy, a right node of real time seems to be late.
-        is_fair = options.simulate or _waited() - waited < LATE
+        is_fair = options.simulate or _core_wait() - waited < MAX_CORE_WAIT
         if (failure := failure_of(run)) and is_fair and not run.facts.cut_short:
             run.write()
             small = _small_run(run, failure)
@@ -93,12 +93,12 @@ def _small_run(run: Record, failure: Failure) -> SmallRun:
     return SmallRun(
         run.options, run.folder, failure, listing(run),
         why="\n".join([contradiction.sentence(run), *errors]),
-        until_failure=until_failure(run), steps=steps, guilty=_guilty(run, steps),
-        is_sure=bool(run.facts.early or {*failure.anomalies} - MISSING),
+        until_failure=until_failure(run), steps=steps, guilty=_guilty_steps(run, steps),
+        is_sure=bool(run.facts.early or {*failure.anomalies} - CURABLE_ANOMALIES),
     )  # fmt: skip
 
 
-def _waited() -> float:
+def _core_wait() -> float:
     """Returns how many seconds this process has waited for a core, as far as Linux tells it."""
     try:
         return int(Path("/proc/self/schedstat").read_text().split()[1]) / SECOND
@@ -118,7 +118,7 @@ def _inside(folder: Path) -> Iterator[None]:
         tempfile.tempdir = None
 
 
-def _guilty(run: Record, steps: Sequence[Step]) -> list[Step]:
+def _guilty_steps(run: Record, steps: Sequence[Step]) -> list[Step]:
     """Returns the operations in the first reason for the verdict, in the order of their starts."""
     starts = {op.index for op in clients(run.history) if op.type == "invoke"}
     pairs = [run.operations.get(index, ()) for index in contradiction.indices(run)]
@@ -128,5 +128,5 @@ def _guilty(run: Record, steps: Sequence[Step]) -> list[Step]:
 
 def until_failure(run: Record) -> Options:
     """Returns the options of a run that ends when its failure has shown itself."""
-    seconds = max(SHORTEST, 1.01 * (contradiction.end(run) - run.facts.start) / SECOND)
+    seconds = max(MIN_SECONDS, 1.01 * (contradiction.end(run) - run.facts.start) / SECOND)
     return replace(run.options, time_limit=rounded(min(run.options.time_limit, seconds)))

@@ -13,8 +13,8 @@ from ..run.record import Record
 from .attempt import REPEATS, SmallRun
 from .failure import failure_of
 
-MOST_MESSAGES = 100_000  # of a run that is listed itself
-LONG = 1_000  # characters of a command that is not printed
+MAX_MESSAGES = 100_000  # of a run that is listed itself
+MAX_COMMAND_CHARS = 1_000  # a longer command is only on the page
 
 
 def of_given_run(run: Record) -> list[str]:
@@ -22,13 +22,13 @@ def of_given_run(run: Record) -> list[str]:
 
     If too few operations were ok, they are those of one operation.
     """
-    if run.valid is not False or len(run.messages) > MOST_MESSAGES:
+    if run.valid is not False or len(run.messages) > MAX_MESSAGES:
         return []
     if failure_of(run):
         return listing.abridged(listing.listing(run))
     lines = [] if run.facts.early else listing.abridged(listing.failed_operation(run))
     heading = "An operation that was not ok, with all messages meanwhile:"
-    return [heading, "", *lines] if 0 < len(lines) <= listing.MOST else []
+    return [heading, "", *lines] if 0 < len(lines) <= listing.MAX_LINES else []
 
 
 def of_small_run(run: SmallRun, folder: Path) -> str:
@@ -37,7 +37,7 @@ def of_small_run(run: SmallRun, folder: Path) -> str:
     `folder` is that of the given test.
     """
     command = shlex.join([program(), "test", *options.words(run.options)])
-    if len(command) >= LONG:
+    if len(command) >= MAX_COMMAND_CHARS:
         command = f"The command is in {folder.relative_to(Path.cwd()) / store.SMALL / page.NAME}."
     if run.repeated is None:
         advice = f"To try it again:\n{command}"

@@ -12,31 +12,32 @@ from ..run.options import Options, parser
 from ..run.schedule import Step
 from ..run.workloads import WORKLOADS
 
-LONGEST = 50.0  # mean latency in ms; the longest one is twice that
-LARGEST = 30  # size of a test that is drawn: it has up to 4 times as many operations
-QUICK = 4  # size up to which a test takes less than a second
-VARIED = "nemesis", "latency", "latency_dist", "nemesis_interval"
-SHORTEST = 0.1  # seconds; real nodes do not repeat what depends on less
-OF_DRAWN = "rate", "key_count", "max_txn_length", "max_writes_per_key"  # without effect on others
+LATENCIES_MS = 5.0, 20.0, 50.0  # mean ones; a message takes at most twice as long
+MAX_SIZE = 30  # a test of some size has up to 4 times as many operations
+QUICK_SIZE = 4  # a smaller test takes less than a second
+MIN_SECONDS = 0.1  # real nodes do not repeat what depends on less
+NETWORK_OPTIONS = "nemesis", "latency", "latency_dist", "nemesis_interval"
+# These only say how operations are drawn, so a test with --operations needs none of them.
+GENERATOR_OPTIONS = "rate", "key_count", "max_txn_length", "max_writes_per_key"
 
 
-def draw(given: Options, rng: Random, start: float = 0, least: float = 1) -> Options:
-    """Draws a test. Half of them have about the `least` size, a quarter twice that, and so on.
+def draw(given: Options, rng: Random, startup: float = 0, min_size: float = 1) -> Options:
+    """Draws a test. Half of them have about `min_size`, a quarter twice that, and so on.
 
     Nodes that are right in the given test pass it. It has no more nodes, and only faults that the
     given one has. Messages may take longer, up to 100 ms: Maelstrom promises nothing about the
     order in which nodes act. (More could exceed the time that a node waits for a reply.)
 
-    `start` is the time that the nodes need until they can answer, for example to elect a leader.
+    `startup` is the time that the nodes need until they can answer, for example to elect a leader.
     After a fault they may need it again.
     """
-    size = min(LARGEST, least / (1 - rng.random()))
+    size = min(MAX_SIZE, min_size / (1 - rng.random()))
     latency, dist = given.latency, given.latency_dist
     if rng.random() < 0.6:
-        latency, dist = rng.choice([5.0, 20.0, LONGEST]), rng.choice(["constant", "uniform"])
-    is_quick = size < QUICK
+        latency, dist = rng.choice(LATENCIES_MS), rng.choice(["constant", "uniform"])
+    is_quick = size < QUICK_SIZE
     if not is_quick and rng.random() < 0.5:  # a fault may need what the given test has
-        seconds = min(given.time_limit, start + 10 * size / (given.rate or 1))
+        seconds = min(given.time_limit, startup + 10 * size / (given.rate or 1))
         return replace(
             given, seed=rng.randrange(100_000), time_limit=rounded(seconds), latency=latency,
             latency_dist=dist,
@@ -44,13 +45,13 @@ def draw(given: Options, rng: Random, start: float = 0, least: float = 1) -> Opt
     nodes = min(given.node_count, rng.choice([1, 2, 2, 3, 3, 1 + int(2 * size)]))
     nemesis = given.nemesis if rng.random() < 0.8 else ()
     seconds = rng.choice([0.1, 0.2, 0.5] if is_quick else [0.5, 1.0, 2.0, 4.0])
-    seconds *= 1 + 2 * start if nemesis else 1
+    seconds *= 1 + 2 * startup if nemesis else 1
     is_idle = nemesis and rng.random() < 0.3  # some faults need a time without operations
     count = rng.uniform(1, 4 * (min(size, 2) if is_idle else size) + 1)
     test = replace(
         given, seed=rng.randrange(100_000), node_count=nodes,
         concurrency=nodes * WORKLOADS[given.workload].threads_per_node * rng.choice([1, 1, 2, 4]),
-        time_limit=rounded(start + seconds), rate=rounded(count / seconds),
+        time_limit=rounded(startup + seconds), rate=rounded(count / seconds),
         latency=latency, latency_dist=dist, nemesis=nemesis,
     )  # fmt: skip
     if nemesis:
@@ -82,7 +83,7 @@ def shrink(
 def _smaller(failed: Options, steps: Sequence[Step], guilty: Sequence[Step]) -> Iterator[Options]:
     nodes, clients = failed.node_count, failed.concurrency // failed.node_count
     fewest = WORKLOADS[failed.workload].threads_per_node
-    defaults = {name: parser().get_default(name) for name in OF_DRAWN}
+    defaults = {name: parser().get_default(name) for name in GENERATOR_OPTIONS}
     test = replace(failed, operations=schedule.text(steps), **defaults) if steps else failed
     if steps:  # nodes may fail by themselves
         yield replace(test, operations="", rate=0)
@@ -94,25 +95,28 @@ def _smaller(failed: Options, steps: Sequence[Step], guilty: Sequence[Step]) -> 
         yield replace(test, node_count=nodes - 1, concurrency=(nodes - 1) * clients)
     if guilty:
         yield replace(test, operations=schedule.text(guilty))
-    if steps and steps[0].time > SHORTEST:
+    if steps and steps[0].time > MIN_SECONDS:
         yield _faster(test, steps, steps[0].time, 1)
-    if test.time_limit > 2 * SHORTEST:
+    if test.time_limit > 2 * MIN_SECONDS:
         yield _faster(test, steps, 0, 2)
-    texts = [schedule.text([step]) for step in steps]
+    for fewer_steps in _parts(steps):
+        yield replace(test, operations=schedule.text(fewer_steps))
+    for name in NETWORK_OPTIONS:
+        if getattr(test, name) != (default := parser().get_default(name)):
+            yield replace(test, **{name: default})
+
+
+def _parts(steps: Sequence[Step]) -> Iterator[list[Step]]:
+    """Yields the steps without a half, a quarter, and so on; then without one micro-operation."""
     size = len(steps)
     while size := size // 2:
         for first in range(0, len(steps), size):
-            if rest := texts[:first] + texts[first + size :]:
-                yield replace(test, operations=" ".join(rest))
+            yield [*steps[:first], *steps[first + size :]]
     for number, step in enumerate(steps):
         txn = step.value if step.f == "txn" else []
-        for place in range(len(txn)) if len(txn) > 1 else ():
-            shorter = schedule.text([step._replace(value=txn[:place] + txn[place + 1 :])])
-            rest = [*texts[:number], shorter, *texts[number + 1 :]]
-            yield replace(test, operations=" ".join(rest))
-    for name in VARIED:
-        if getattr(test, name) != (default := parser().get_default(name)):
-            yield replace(test, **{name: default})
+        for place in range(len(txn)):
+            if rest := txn[:place] + txn[place + 1 :]:
+                yield [*steps[:number], step._replace(value=rest), *steps[number + 1 :]]
 
 
 def _faster(test: Options, steps: Sequence[Step], start: float, factor: float) -> Options:
@@ -120,7 +124,7 @@ def _faster(test: Options, steps: Sequence[Step], start: float, factor: float) -
     sooner = [step._replace(time=max(0, step.time - start) / factor) for step in steps]
     return replace(
         test, operations=schedule.text(sooner),
-        time_limit=rounded(max(SHORTEST, (test.time_limit - start) / factor)),
+        time_limit=rounded(max(MIN_SECONDS, (test.time_limit - start) / factor)),
         nemesis_interval=rounded(test.nemesis_interval / factor),
     )  # fmt: skip
 

@@ -17,14 +17,14 @@ from weakref import finalize
 from ..clock import SIGNALS
 from ..run.nodes.guard import Guard, guard, guards
 
-MEMORY = 1 << 30  # bytes that the tests beside another one may take together
-LARGE = MEMORY / 4  # bytes of a large one
-GROWTH = 0.2  # seconds in which a test takes most of its memory
-PACE = 0.5  # seconds from one test to the next where no core is free
+MAX_BYTES = 1 << 30  # of memory, for all small tests together
+LARGE_TEST_BYTES = MAX_BYTES / 4
+GROWTH_SECONDS = 0.2  # in which a test takes most of its memory
+BUSY_PACE_SECONDS = 0.5  # from one test to the next, if no core is free
 FORK = get_context("fork")  # a new interpreter would take long to start
 
 
-class Aside:
+class Background:
     """Lets `work(pipe)` run in a process beside this one, which has the other end of the pipe.
 
     It gets only the time in which all others let the cores idle. With it ends all that it has
@@ -34,10 +34,10 @@ class Aside:
     def __init__(self, work: Callable[[Connection], object], folder: Path | None = None) -> None:
         guard()  # of this process: the new one ends with it
         self._nodes = Guard(folder)
-        self.pipe, theirs = FORK.Pipe()
-        self._process = FORK.Process(target=_begin, args=(work, theirs, self._nodes))
+        self.pipe, child_pipe = FORK.Pipe()
+        self._process = FORK.Process(target=_begin, args=(work, child_pipe, self._nodes))
         self._process.start()
-        theirs.close()
+        child_pipe.close()
         self.end = finalize(self, _end, self._process, self._nodes)  # at the latest at the exit
 
 
@@ -75,26 +75,29 @@ class Room:
     """
 
     def __init__(self) -> None:
-        self._free, self._begun, self._count = memory(), 0.0, 0
-        self._size = 0  # bytes that the first test has taken
+        self._free_at_first = free_bytes()
+        self._count, self._last_admitted_at = 0, 0.0
+        self._test_bytes = 0  # what the first test has taken
 
-    def has_another(self, running: int, is_urgent: bool) -> bool:
-        """Returns whether one more may begin, which then counts. One may always run.
+    def admit(self, running: int, is_urgent: bool) -> bool:
+        """Returns whether another test may begin, and counts it if so. One may always run.
 
         An urgent one does not wait for a core that is free.
         """
-        used, passed = self._free - memory(), time.monotonic() - self._begun
+        used, passed = self._free_at_first - free_bytes(), time.monotonic() - self._last_admitted_at
         if self._count == 1:
-            self._size = used
-        is_known = passed > GROWTH or (self._count > 1 and self._size < LARGE)
-        has_room = is_known and used + self._size < MEMORY
-        if running and not (has_room and (is_urgent or passed > PACE or has_core())):
+            self._test_bytes = used
+        tests_are_small = self._count > 1 and self._test_bytes < LARGE_TEST_BYTES
+        has_settled = tests_are_small or passed > GROWTH_SECONDS
+        has_memory = has_settled and used + self._test_bytes < MAX_BYTES
+        needs_no_core = is_urgent or passed > BUSY_PACE_SECONDS
+        if running and not (has_memory and (needs_no_core or has_idle_core())):
             return False
-        self._begun, self._count = time.monotonic(), self._count + 1
+        self._count, self._last_admitted_at = self._count + 1, time.monotonic()
         return True
 
 
-def has_core() -> bool:
+def has_idle_core() -> bool:
     """Tells whether a core has nothing to do now, as far as Linux tells it."""
     try:
         running, _ = Path("/proc/loadavg").read_text().split()[3].split("/")
@@ -103,7 +106,7 @@ def has_core() -> bool:
     return int(running) <= (os.cpu_count() or 1)  # this process is one of them
 
 
-def memory() -> int:
+def free_bytes() -> int:
     """Returns the bytes that new programs can have; 0 if the system does not tell it."""
     with suppress(OSError):
         for line in Path("/proc/meminfo").read_text().splitlines():

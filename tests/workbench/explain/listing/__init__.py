@@ -30,19 +30,20 @@ from .weights import heaviest
 from .wording import seconds
 
 MARK = "▶"
-MOST = 30  # lines of a small run, and of what is printed of a long one
+MAX_LINES = 30  # that are printed of a run
 
 
 def listing(record: Record) -> list[Line]:
     """Returns the lines that tell a run. A message to several nodes has one line."""
 
-    def look(line: Line) -> tuple[object, ...]:
+    def appearance(line: Line) -> tuple[object, ...]:
         return seconds(line.time), line.names[0], line.text, line.weight == math.inf
 
     lines = list[Line]()
     for line in sorted([*of_messages(record), *of_kills_and_pauses(record), *of_network(record)]):
         receivers = line.names[1:]
-        if lines and look(last := lines[-1]) == look(line) and not {*receivers} & {*last.names}:
+        last = lines[-1] if lines else None
+        if last and appearance(last) == appearance(line) and not {*receivers} & {*last.names}:
             weight = max(last.weight, line.weight)
             lines[-1] = last._replace(names=last.names + receivers, weight=weight)
         else:
@@ -53,8 +54,8 @@ def listing(record: Record) -> list[Line]:
 def abridged(lines: Sequence[Line]) -> list[str]:
     """Returns the text of a listing. Of a long one the lightest lines are left out."""
     kept, last, texts = {*range(len(lines))}, "", list[str]()
-    if len(lines) > MOST:
-        kept &= heaviest([line.weight for line in lines], MOST)
+    if len(lines) > MAX_LINES:
+        kept &= heaviest([line.weight for line in lines], MAX_LINES)
     who = [" → ".join(filter(None, [line.names[0], " ".join(line.names[1:])])) for line in lines]
     width = max((len(who[place]) for place in kept), default=0)
     for is_kept, places in groupby(range(len(lines)), kept.__contains__):
@@ -75,7 +76,8 @@ def abridged(lines: Sequence[Line]) -> list[str]:
 def failed_operation(record: Record) -> list[Line]:
     """Returns the lines of an operation that was not ok, and of all messages meanwhile.
 
-    Kinds of operations that were never ok come first. Of these it is the first one that is short.
+    Kinds of operations that were never ok come first. It takes the first short one, else the
+    shortest.
     """
     events = [op for op in clients(record.history) if op.f not in record.workload.may_all_fail]
     was_ok = {op.f for op in events if op.type == "ok"}
@@ -85,5 +87,7 @@ def failed_operation(record: Record) -> list[Line]:
         _, begun = record.operations[ended.index]
         first, last = bisect_left(times, begun.time), bisect_right(times, ended.time)
         stretches.append(record.messages[first:last])
-    shortest = min(filter(None, stretches), key=lambda sent: max(MOST, len(sent)), default=())
-    return listing(replace(record, journal=Journal(shortest)))
+    stretches = [stretch for stretch in stretches if stretch]
+    short_ones = (stretch for stretch in stretches if len(stretch) <= MAX_LINES)
+    messages = next(short_ones, min(stretches, key=len, default=()))
+    return listing(replace(record, journal=Journal(messages)))

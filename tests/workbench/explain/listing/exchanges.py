@@ -14,12 +14,12 @@ from ...run.record import Record
 from .. import contradiction
 from .wording import seconds, words
 
-CHANGES = re.compile(r'"type": "(?!read|txn|poll)|\["(w|append)"')  # requests that may change data
+CHANGES_DATA = re.compile(r'"type": "(?!read|txn|poll)|\["(w|append)"')  # requests that may change data
 NUMBER = re.compile(r"\d+")
-LAST = 6  # messages, of which one may have ended a node
-EQUAL = 2  # so many equal messages of a node stand once
-ALIKE = 10  # and so many that differ only in numbers, such as heartbeats
-OLD = "  (an old value, as seq-kv may give)"
+CRASH_SUSPECTS = 6  # the last messages, of which one may have ended a node
+MIN_EQUAL_TO_FOLD = 2
+MIN_ALIKE_TO_FOLD = 10  # messages that differ only in numbers, such as heartbeats
+OLD_VALUE_REMARK = "  (an old value, as seq-kv may give)"
 UNKNOWN = object()  # stands for a value
 
 
@@ -48,11 +48,11 @@ class Exchange(NamedTuple):
             return ""
         nodes = sorted({message.dest for message in [self.first, *self.others]})
         others = f"{len(self.others)} {'more' if self.is_equal else 'like it'}"
-        where = f", at {' '.join(nodes)}" * (len(nodes) > 1)
+        where = f", at {' '.join(nodes)}" if len(nodes) > 1 else ""
         return f"  (and {others} until {seconds(self.others[-1].sent)}{where})"
 
 
-def chosen(record: Record) -> list[Exchange]:
+def choose_exchanges(record: Record) -> list[Exchange]:
     """Returns the exchanges until the failure, without those that set the nodes up."""
     operating, end = {*record.facts.clients}, contradiction.end(record)
     exchanges, replies = list[Exchange](), set[int]()
@@ -62,15 +62,16 @@ def chosen(record: Record) -> list[Exchange]:
             call = record.calls.get(message.id)
             reply = call.reply if call else None
             if reply and reply.sent > end:
-                if not CHANGES.search(message.body):  # nobody knew the answer to this question yet
+                if not CHANGES_DATA.search(message.body):  # nobody knew the answer to this question yet
                     continue
                 reply = reply if record.is_client(message.src) else None
-            replies |= {reply.id} if reply else set()
+            if reply:
+                replies.add(reply.id)
             exchanges.append(Exchange(message, reply, bool(clients)))
-    return _folded(record, exchanges)
+    return _fold(record, exchanges)
 
 
-def _folded(record: Record, exchanges: Sequence[Exchange]) -> list[Exchange]:
+def _fold(record: Record, exchanges: Sequence[Exchange]) -> list[Exchange]:
     """Lets the first of equal exchanges stand for all: reads of clients, and all between servers.
 
     No fold reaches across a *landmark*: an exchange that the reason for the verdict names, or a
@@ -78,10 +79,10 @@ def _folded(record: Record, exchanges: Sequence[Exchange]) -> list[Exchange]:
     """
     marked, old = contradiction.message_ids(record), {*old_values(record)}
     if record.facts.crash:  # one of the last messages may have caused it
-        marked |= {message.id for message in record.messages[-LAST:]}
+        marked |= {message.id for message in record.messages[-CRASH_SUSPECTS:]}
     named = {exchange.first.id for exchange in exchanges if marked & exchange.ids}
     changes = [exchange.first.id for exchange in exchanges
-               if exchange.has_client and CHANGES.search(exchange.first.body)]  # fmt: skip
+               if exchange.has_client and CHANGES_DATA.search(exchange.first.body)]  # fmt: skip
     of_servers, of_clients = sorted(named | {*changes[-1:]}), sorted(named | {*changes})
 
     def kind(exchange: Exchange, is_equal: bool) -> tuple[object, ...]:
@@ -95,7 +96,7 @@ def _folded(record: Record, exchanges: Sequence[Exchange]) -> list[Exchange]:
         return text, stretch, first.src, first.dest, bool(old & exchange.ids)
 
     folds, single = list[Exchange](), [*exchanges]
-    for is_equal, least in (True, EQUAL), (False, ALIKE):
+    for is_equal, least in (True, MIN_EQUAL_TO_FOLD), (False, MIN_ALIKE_TO_FOLD):
         groups: dict[tuple[object, ...], list[Exchange]] = defaultdict(list)
         for exchange in single:
             groups[kind(exchange, is_equal)].append(exchange)
@@ -134,4 +135,4 @@ def old_values(record: Record) -> Iterator[int]:
 def remarks(record: Record, exchanges: Sequence[Exchange]) -> dict[int, str]:
     """Returns what is said beside messages, by their ids: how often they came, and old values."""
     repeated = {exchange.first.id: exchange.repetitions for exchange in exchanges}
-    return repeated | dict.fromkeys(old_values(record), OLD)
+    return repeated | dict.fromkeys(old_values(record), OLD_VALUE_REMARK)

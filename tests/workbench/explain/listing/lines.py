@@ -13,9 +13,9 @@ from ...files import life
 from ...files.journal import Sent
 from ...run.record import Record
 from .. import contradiction
-from .exchanges import CHANGES, OLD, Exchange, chosen, old_values
-from .weights import weighed
-from .wording import IDS, LONG, LONGEST, seconds, values_in, words
+from .exchanges import CHANGES_DATA, OLD_VALUE_REMARK, Exchange, choose_exchanges, old_values
+from .weights import weigh
+from .wording import IDS, MAX_CHARS, MAX_MARKED_CHARS, seconds, values_in, words
 
 
 class Line(NamedTuple):
@@ -56,7 +56,7 @@ class Timelines:
 
 def of_messages(record: Record) -> Iterator[Line]:
     """Yields a line for each message, or for a request and its reply."""
-    exchanges, old = chosen(record), {*old_values(record)}
+    exchanges, old = choose_exchanges(record), {*old_values(record)}
     marked, values = contradiction.message_ids(record), {*values_in(contradiction.sentence(record))}
     timelines = Timelines(exchanges)
     answers = [message for message in record.messages
@@ -64,8 +64,8 @@ def of_messages(record: Record) -> Iterator[Line]:
     last_arrival = Counter[tuple[str, str]]()  # by sender and receiver
 
     def text(message: Sent) -> str:
-        longest = LONGEST if message.id in marked else LONG
-        return words(message, longest, values) + OLD * (message.id in old)
+        max_chars = MAX_MARKED_CHARS if message.id in marked else MAX_CHARS
+        return words(message, max_chars, values) + (OLD_VALUE_REMARK if message.id in old else "")
 
     def fate(message: Sent) -> str:
         """Says that a message was lost, or when it arrived, if the order of the lines hides it."""
@@ -88,7 +88,7 @@ def of_messages(record: Record) -> Iterator[Line]:
         names = message.src, message.dest
         return Line(message.sent, message.id, names, text(message) + rest, weight)
 
-    for exchange, weight in zip(exchanges, weighed(record, exchanges), strict=True):
+    for exchange, weight in zip(exchanges, weigh(record, exchanges), strict=True):
         request, reply, repetitions = exchange.first, exchange.reply, exchange.repetitions
         is_routine = repetitions and not exchange.has_client
         if reply and (is_routine or timelines.is_at_once(request, reply)):
@@ -110,22 +110,22 @@ def of_kills_and_pauses(record: Record) -> Iterator[Line]:
 def of_network(record: Record) -> list[Line]:
     """Returns lines on what came twice, on the ends of faults, and on what never came."""
     end = contradiction.end(record)
-    lines = [*_copies(record), *_ends_of_faults(record)]
-    return [*(line for line in lines if line.time <= end), *_never_came(record)]
+    lines = [*_second_deliveries(record), *_ends_of_faults(record)]
+    return [*(line for line in lines if line.time <= end), *_missing_value(record)]
 
 
-def _copies(record: Record) -> Iterator[Line]:
-    """A node has passed a client's change on, and the network has delivered it twice."""
+def _second_deliveries(record: Record) -> Iterator[Line]:
+    """Yields a line for each second delivery of a client's change that a node has passed on."""
     kinds = {event.f for event in record.history}
     for message in record.between_servers:
         for time in message.received[1:]:
-            if message.type in kinds and CHANGES.search(message.body):
-                text = f"--- got this a second time from {message.src}: {words(message, LONG)}"
+            if message.type in kinds and CHANGES_DATA.search(message.body):
+                text = f"--- got this a second time from {message.src}: {words(message, MAX_CHARS)}"
                 yield Line(time, -1, (message.dest,), text, 1)
 
 
 def _ends_of_faults(record: Record) -> Iterator[Line]:
-    """Each fault ends, after the last message that it has lost."""
+    """Yields a line for the end of each fault, after the last message that this fault has lost."""
     last_loss = {message.lost: message.sent for message in record.messages}  # by fault
     for event in record.history:
         fault = event.f.removeprefix("stop-")
@@ -134,8 +134,11 @@ def _ends_of_faults(record: Record) -> Iterator[Line]:
             del last_loss[fault]
 
 
-def _never_came(record: Record) -> Iterator[Line]:
-    """The last operation misses a value of the first one, and no message brought it to its node."""
+def _missing_value(record: Record) -> Iterator[Line]:
+    """Yields a line if a read misses a written value that no message has brought to its node.
+
+    The write and the read are the first and the last operation that the reason names.
+    """
     pairs = contradiction.operations(record)
     nodes = [record.options.node_of(int(begun.process)) for _, begun in pairs]
     if len(pairs) < 2 or nodes[0] == nodes[-1] or not record.is_whole:

@@ -13,10 +13,10 @@ from ...clock import SECOND
 from ...files.history import shorten
 from ...files.journal import Body, Sent
 
-LONG, LONGEST = 120, 300  # characters of a message, and of a marked one
+MAX_CHARS, MAX_MARKED_CHARS = 120, 300  # of a message
 VALUE = re.compile(r"(?<![A-Za-z\d.])\d+(?!\.?\d)")  # not a time, nor in a name such as n0
 IDS = re.compile(r'"(?:msg_id|in_reply_to)": \d+')
-OF_PROTOCOL = ("type", "msg_id", "in_reply_to")
+PROTOCOL_FIELDS = ("type", "msg_id", "in_reply_to")
 LEFT_OUT = re.compile(r'"(…|\[\d+ objects?\])"')  # stands for items, so it needs no quotes
 
 
@@ -30,7 +30,7 @@ def values_in(text: str) -> list[str]:
     return VALUE.findall(IDS.sub("", text))
 
 
-def words(message: Sent, longest: float = math.inf, values: Set[str] = frozenset()) -> str:
+def words(message: Sent, max_chars: float = math.inf, values: Set[str] = frozenset()) -> str:
     """Returns the type and the fields of a message, without those of the protocol.
 
     In a long message, lists have only the items with one of these values. If that is not enough,
@@ -38,18 +38,18 @@ def words(message: Sent, longest: float = math.inf, values: Set[str] = frozenset
     """
     body = message.content or {"": message.body}
     text = _fields(message.type, body)
-    if len(text) > longest:
+    if len(text) > max_chars:
         text = _fields(message.type, clipped := _clipped(body, values))
-        if len(text) > longest:
+        if len(text) > max_chars:
             counts = {name: _count(value) for name, value in body.items() if _count(value)}
-            text = shorten(_fields(message.type, clipped | counts), int(longest))
+            text = shorten(_fields(message.type, clipped | counts), int(max_chars))
     return text
 
 
 def _fields(type: str, body: Body) -> str:
     parts = [type if body.keys() & {"", "type"} else "(no type)"]
     for name, value in body.items():
-        if name not in OF_PROTOCOL:
+        if name not in PROTOCOL_FIELDS:
             text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
             parts.append(text if type.startswith((name, "error")) else f"{name}={text}")
     return LEFT_OUT.sub(r"\1", " ".join(parts))
@@ -71,5 +71,5 @@ def _clipped(value: Any, values: Set[str]) -> Any:
 def _count(value: Any) -> str:
     """Returns "[2 objects]" for a list of objects, such as the entries of a Raft; else ""."""
     if isinstance(value, list) and {*map(type, value)} == {dict}:
-        return f"[{len(value)} object{'s' * (len(value) > 1)}]"
+        return "[1 object]" if len(value) == 1 else f"[{len(value)} objects]"
     return ""

@@ -22,9 +22,9 @@ from ...judge.verdict import VERDICTS, get
 from ...run.arguments import amount, program
 from ...run.record import Record
 from .. import contradiction, explain
-from ..listing.exchanges import chosen, remarks
+from ..listing.exchanges import choose_exchanges, remarks
 from ..listing.lines import of_network
-from ..listing.weights import heaviest, weighed
+from ..listing.weights import heaviest, weigh
 from ..summary import table
 from . import charts
 from .charts import seconds
@@ -153,9 +153,9 @@ def _failure(window: Window) -> str:
     If there are many messages, it draws those that have most in common with the contradiction.
     """
     record = window.record
-    exchanges, marked_ids = chosen(record), contradiction.message_ids(record)
+    exchanges, marked_ids = choose_exchanges(record), contradiction.message_ids(record)
     weights = {message.id: math.inf if message.id in marked_ids else weight
-               for exchange, weight in zip(exchanges, weighed(record, exchanges), strict=True)
+               for exchange, weight in zip(exchanges, weigh(record, exchanges), strict=True)
                for message in exchange.both}  # fmt: skip
     ids = sorted(weights)
     if len(ids) > MOST:
