@@ -322,7 +322,7 @@ def test_the_latest_run_is_found_where_no_link_can_be_made(
         store.link(run)
     assert not (folder / "store" / "latest").exists()
     assert store.find(Path("store/lin-kv/latest/history.edn")).parent.parent.name == "lin-kv"
-    assert page.main([]) == 0 and (run / page.NAME).exists()
+    assert page.main([]) == 0 and (run / page.FILE_NAME).exists()
     assert check.main(["store/latest"]) == 2
     assert "No operation was ok" in capsys.readouterr().out
 

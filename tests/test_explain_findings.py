@@ -135,7 +135,7 @@ def test_a_long_run_keeps_its_first_and_last_messages(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A request of the first ones timed out when no messages were kept, so its cause is unknown."""
-    monkeypatch.setattr(journal, "MOST", 200)
+    monkeypatch.setattr(journal, "MAX_MESSAGES_KEPT", 200)
     program = """
 began = node.now()
 

@@ -41,7 +41,7 @@ class Page(HTMLParser):
         self.headings: list[str] = []
         self.classes: list[str] = []
         self.text = ""
-        self.feed((folder / page.NAME).read_text("utf-8"))
+        self.feed((folder / page.FILE_NAME).read_text("utf-8"))
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         self.tags.append(tag)
@@ -238,7 +238,7 @@ def test_a_stretch_of_time_is_drawn_alone(
     run(tmp_path, operations(10), Verdict.of(True, {}))
     add_messages(tmp_path)
     assert page.main([str(tmp_path), "--from", "2.5", "--to", "4.5"]) == 0
-    assert capsys.readouterr().out == f"{tmp_path / page.NAME}\n"
+    assert capsys.readouterr().out == f"{tmp_path / page.FILE_NAME}\n"
     report = Page(tmp_path)
     assert report.headings[:2] == [
         "What happened from 2.500 s to 4.500 s", "Messages from 3.000 s to 4.000 s",
@@ -252,7 +252,7 @@ def test_the_page_of_a_long_run_stays_small_and_shows_the_slow_operation(tmp_pat
     slow = Op(7, "invoke", "broadcast", 77_777, 0, 30_000)
     events += [slow, Op(7, "ok", "broadcast", 77_777, 90 * SECOND, 30_001)]
     page.write(run(tmp_path, events))
-    assert (tmp_path / page.NAME).stat().st_size < 1_000_000
+    assert (tmp_path / page.FILE_NAME).stat().st_size < 1_000_000
     assert "broadcast 77777\nok after 90,000 ms" in Page(tmp_path).text
 
 

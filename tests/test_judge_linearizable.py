@@ -16,7 +16,7 @@ from workbench.files import history as recorded
 from workbench.files.edn import Keyword
 from workbench.files.history import HistoryError, Op
 from workbench.judge.linearizable import check, first_values
-from workbench.judge.register import MISMATCHED, Assumptions, Register, Rule, analyse
+from workbench.judge.register import CAS_MISMATCH, Assumptions, Register, Rule, analyse
 
 ETCD = Path(__file__).resolve().parents[2] / "shared" / "histories"
 
@@ -118,7 +118,8 @@ def test_agrees_with_brute_force_on_2000_small_histories() -> None:
 def test_agrees_with_the_verdicts_on_recorded_histories() -> None:
     with (ETCD / "verdicts.csv").open() as rows:
         for row in csv.DictReader(rows):
-            verdict = check(recorded.read(ETCD / row["file"]), 10**6, Assumptions(None, MISMATCHED))
+            ops = recorded.read(ETCD / row["file"])
+            verdict = check(ops, 10**6, Assumptions(None, CAS_MISMATCH))
             assert verdict.valid is (row["linearizable"] == "true"), row["file"]
 
 
@@ -236,7 +237,7 @@ def test_errors_and_reads_of_nil_that_knossos_ignores_only_warn(ignored: list[st
 
 def test_a_cas_that_failed_without_an_error_may_mean_a_mismatch() -> None:
     ops = history(*WROTE_1, "1 invoke cas 1,3", "1 fail cas 1,3")
-    assert check(ops, assumptions=Assumptions(failed_cas=MISMATCHED)).valid is False
+    assert check(ops, assumptions=Assumptions(failed_cas=CAS_MISMATCH)).valid is False
 
 
 def test_a_register_may_start_with_a_value() -> None:

@@ -15,7 +15,7 @@ from chatter import WORDS
 from simulated import findings, problems, simulate
 from terminal import ENVIRONMENT, ROOT, runnable
 from workbench.explain import explain
-from workbench.files.journal import LENGTH
+from workbench.files.journal import MAX_BODY_CHARS
 from workbench.judge.verdict import get
 from workbench.run.record import Record
 from workbench.run.results import judge_run
@@ -82,7 +82,7 @@ def test_the_page_of_a_workload_shows_each_request_and_reply(
 ) -> None:
     def fields(bodies: Iterable[str]) -> set[frozenset[tuple[str, str]]]:
         """Returns the names of each body's fields, with its type."""
-        forms = [json.loads(body) for body in bodies if len(body) < LENGTH]  # no excerpts
+        forms = [json.loads(body) for body in bodies if len(body) < MAX_BODY_CHARS]  # no excerpts
         return {
             frozenset((form["type"], name) for name in form.keys() - {"msg_id", "in_reply_to"})
             for form in forms

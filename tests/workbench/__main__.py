@@ -17,7 +17,7 @@ from .explain import conclusion, explain, page
 from .files import edn, store
 from .files.finding import Finding
 from .files.history import shorten
-from .judge.verdict import VERDICTS, Verdict
+from .judge.verdict import VERDICT_WORDS, Verdict
 from .run import command_line
 from .run.arguments import CRASHED
 from .run.console import GREEN, RED, YELLOW, Console
@@ -29,7 +29,7 @@ from .search import Search
 from .search.attempt import SmallRun
 from .search.failure import judge_with_rules
 
-LONG = 500  # characters of the line of --quiet
+MAX_QUIET_REASON_CHARS = 500
 LAST_LINES = {
     True: (0, GREEN, "Everything looks good! ヽ(‘ー`)ノ"),  # noqa: RUF001 (Maelstrom's own)
     False: (1, RED, "Analysis invalid! (ﾉಥ益ಥ）ﾉ ┻━┻"),  # noqa: RUF001
@@ -92,7 +92,7 @@ def run(options: Options) -> int:
     if disk_error:
         raise disk_error
     record.write_results(findings)
-    store.write(record.folder / store.LOG, "".join(console.log))
+    store.write(record.folder / store.LOG_FILE, "".join(console.log))
     if has_page:
         page.draw(record, findings)
     console.close()
@@ -101,12 +101,12 @@ def run(options: Options) -> int:
 
 def brief(verdict: Verdict, findings: Sequence[Finding], best: SmallRun | None) -> str:
     """Returns the verdict and the first reason for it, in one line."""
-    word = VERDICTS[verdict.valid] + ", but a small test failed" * bool(verdict.valid and best)
+    word = VERDICT_WORDS[verdict.valid] + ", but a small test failed" * bool(verdict.valid and best)
     faults = [finding.text for finding in findings if finding.severity != "note"]
     reasons = [best.why] if best else faults
     if (verdict.valid and not best) or not reasons:
         return word
-    return f"{word}: {shorten(' '.join(reasons[0].split()), LONG)}"
+    return f"{word}: {shorten(' '.join(reasons[0].split()), MAX_QUIET_REASON_CHARS)}"
 
 
 def save(record: Record, texts: Mapping[str, str]) -> OSError | None:

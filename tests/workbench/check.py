@@ -33,18 +33,18 @@ from .files.edn import Keyword
 from .files.history import HistoryError, Op, Recorded, by_key, clients, histories, operations
 from .judge.consistency import model_name
 from .judge.linearizable import first_values
-from .judge.register import BUDGET, MISMATCHED, NOTHING, Assumptions
-from .judge.verdict import UNKNOWN, VALID, VERDICTS, Verdict, get, invalid_parts, merge, reason
+from .judge.register import CAS_MISMATCH, CAS_NO_EFFECT, DEFAULT_BUDGET, Assumptions
+from .judge.verdict import UNKNOWN, VALID, VERDICT_WORDS, Verdict, get, invalid_parts, merge, reason
 from .run.arguments import Parser, count, models
 from .run.console import Console
 from .run.workloads import DEFAULT, WORKLOADS, fitting, judge_history
 from .run.workloads.workload import Settings
 
-VALUES_TRIED = 5  # first values of a register that are tried for an invalid history
-QUICK = 100_000  # configurations for each of them; most valid histories need fewer
-MEANINGS = {  # by value of --failed-cas
-    NOTHING: "a cas that failed without an error says only that it had no effect",
-    MISMATCHED: "a cas that failed without an error found another value",
+MAX_INITIAL_VALUES_TRIED = 5  # as the first value of a register, for an invalid history
+RECHECK_BUDGET = 100_000  # configurations for each further check; most valid histories need fewer
+FAILED_CAS_MEANINGS = {  # by value of --failed-cas
+    CAS_NO_EFFECT: "a cas that failed without an error says only that it had no effect",
+    CAS_MISMATCH: "a cas that failed without an error found another value",
 }
 EPILOG = """\
 For each history a line is printed: path (with :LINE in a file of several histories), verdict,
@@ -63,7 +63,7 @@ class CheckOptions:
     workload: str = ""  # "" for the one that the folder names, or else DEFAULT
     failed_cas: str = ""  # "" for the meaning that is usual in the history's form
     initial: Any = None  # a register's first value; None for an absent key
-    budget: int = BUDGET  # configurations for each key of lin-kv
+    budget: int = DEFAULT_BUDGET  # configurations for each key of lin-kv
     models: tuple[str, ...] = ()  # consistency models; () for those of the run's command
 
     def settings(self, recorded: Recorded) -> Settings:
@@ -73,7 +73,7 @@ class CheckOptions:
         histories any cas that had no effect may have failed, as Knossos assumes
         (knossos.history/complete).
         """
-        usual_meaning = MISMATCHED if recorded.is_undated_log else NOTHING
+        usual_meaning = CAS_MISMATCH if recorded.is_undated_log else CAS_NO_EFFECT
         models_text = store.option(recorded.path.parent, "--consistency-models")
         recorded_models = models(models_text) if models_text else Settings.consistency_models
         return Settings(
@@ -99,7 +99,7 @@ class Judgement:
         warnings = [f"Warning: {warning}" for warning in self.verdict.warnings]
         text = "\n".join(["; ".join([headline, *self.notes]), *warnings])
         indented_text = "\n    ".join(line.strip() for line in text.splitlines())
-        return "\t".join([name, VERDICTS[self.verdict.valid], indented_text])
+        return "\t".join([name, VERDICT_WORDS[self.verdict.valid], indented_text])
 
     def to_json(self, path: Path) -> str:
         """Returns the line of --json."""
@@ -184,10 +184,10 @@ def _order(name: str, ops: list[Op], settings: Settings, valid: bool | None) -> 
     if valid is None or not steps_back:
         return
     by_time = [replace(op, index=n) for n, op in enumerate(sorted(ops, key=lambda op: op.time))]
-    quick_settings = replace(settings, budget=min(QUICK, settings.budget))
+    quick_settings = replace(settings, budget=min(RECHECK_BUDGET, settings.budget))
     with suppress(HistoryError):  # a completion may come before its invocation
         if judge_history(name, by_time, quick_settings).valid is (not valid):
-            index, verdict = steps_back[0], VERDICTS[not valid]
+            index, verdict = steps_back[0], VERDICT_WORDS[not valid]
             yield f"the time goes back at event {index}: {verdict} if the events are sorted by time"
 
 
@@ -204,12 +204,13 @@ def _conditions(
         return judge_history(name, ops, variant).valid
 
     if any((op.type, op.f, op.error) == ("fail", "cas", None) for op in ops):
-        meaning = NOTHING if assumptions.failed_cas == MISMATCHED else MISMATCHED
+        meaning = CAS_NO_EFFECT if assumptions.failed_cas == CAS_MISMATCH else CAS_MISMATCH
         if verdict(replace(assumptions, failed_cas=meaning), settings.budget) is (not valid):
-            yield f"{VERDICTS[not valid]} if {MEANINGS[meaning]}: --failed-cas {meaning}"
+            condition = FAILED_CAS_MEANINGS[meaning]
+            yield f"{VERDICT_WORDS[not valid]} if {condition}: --failed-cas {meaning}"
     if not valid and assumptions.initial is None:
-        for value in first_values(ops)[:VALUES_TRIED]:
-            if verdict(replace(assumptions, initial=value), QUICK):
+        for value in first_values(ops)[:MAX_INITIAL_VALUES_TRIED]:
+            if verdict(replace(assumptions, initial=value), RECHECK_BUDGET):
                 text = edn.dumps(value)
                 register = "the register" if None in by_key(ops) else "each key"
                 option = f"--initial {shlex.quote(text)}"
@@ -277,11 +278,11 @@ def main(argv: list[str]) -> int:
     add("--json", action="store_true", help="print a line of JSON for each history")
     add("--initial", type=_edn, metavar="EDN",
         help="value of the registers of lin-kv before their first write (default: nil)")
-    add("--failed-cas", choices=MEANINGS, default="",
+    add("--failed-cas", choices=FAILED_CAS_MEANINGS, default="",
         help="meaning of a cas of lin-kv that failed without an error: it had no effect (nothing), "
         "and also found another value (mismatch); default: mismatch in the undated logs of "
         "Jepsen's old console, otherwise nothing")
-    add("--budget", type=count, default=BUDGET,
+    add("--budget", type=count, default=DEFAULT_BUDGET,
         help="maximum configurations that the search visits for each key of lin-kv "
         "(default: %(default)s)")
     add("--consistency-models", type=_models, default=(), metavar="MODEL[,MODEL]",

@@ -24,7 +24,7 @@ from typing import Any
 
 SECOND = 1_000_000_000  # ns
 MILLISECOND = SECOND // 1000  # ns
-LAST_WAIT = 0.5  # seconds of real time that a simulated node's turn has left after Ctrl-C
+TURN_GRACE_SECONDS = 0.5  # real time left to a simulated node's turn after Ctrl-C
 
 
 class Stop(BaseException):
@@ -205,7 +205,7 @@ class VirtualTime(asyncio.AbstractEventLoop):
         def handle(*_: object) -> None:
             self.call_soon(callback, *args)
             if any(signal.getitimer(signal.ITIMER_REAL)):  # a node's turn runs, perhaps without end
-                signal.setitimer(signal.ITIMER_REAL, LAST_WAIT, LAST_WAIT)
+                signal.setitimer(signal.ITIMER_REAL, TURN_GRACE_SECONDS, TURN_GRACE_SECONDS)
 
         signal.signal(number, handle)
 
@@ -224,7 +224,7 @@ class RealTime(asyncio.SelectorEventLoop):
         return time.monotonic() - self._origin
 
 
-SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @contextmanager
@@ -234,7 +234,7 @@ def interruptible() -> Iterator[None]:
     def interrupt(number: int, frame: object) -> None:
         raise Interrupted(signal.Signals(number).name)
 
-    numbers = (*SIGNALS, signal.SIGALRM)
+    numbers = (*STOP_SIGNALS, signal.SIGALRM)
     old_handlers = {number: signal.signal(number, interrupt) for number in numbers}
     try:
         yield

@@ -19,12 +19,12 @@ from urllib.parse import quote
 from .explain import page
 from .files import store
 
-MOST = 500  # runs listed; older ones are found in the folder of their workload
+MAX_RUNS_LISTED = 500  # older runs are in the folder of their workload
 # The last verdict in results.edn is that of the run. To parse all of a long file takes a second.
-VERDICT = re.compile(r":valid\? (true|false|:unknown)")
-LOCAL = "127.0.0.1"
+VALID_ENTRY = re.compile(r":valid\? (true|false|:unknown)")
+LOOPBACK_ADDRESS = "127.0.0.1"
 # A foreign site whose name leads to this machine sends another Host (DNS rebinding).
-OUR_HOST = re.compile(r"(localhost|127\.0\.0\.1)(:\d+)?", re.IGNORECASE)
+LOCAL_HOST_HEADER = re.compile(r"(localhost|127\.0\.0\.1)(:\d+)?", re.IGNORECASE)
 
 
 def runs(folder: Path) -> list[Path]:
@@ -37,7 +37,7 @@ def runs(folder: Path) -> list[Path]:
 def verdict(run: Path) -> str:
     """Returns the verdict as a word; "unfinished" for a run without results."""
     try:
-        matches = VERDICT.findall((run / "results.edn").read_text("utf-8", "replace"))
+        matches = VALID_ENTRY.findall((run / "results.edn").read_text("utf-8", "replace"))
     except OSError:
         matches = []
     words = {"true": "valid", "false": "invalid", ":unknown": "unknown"}
@@ -47,11 +47,11 @@ def verdict(run: Path) -> str:
 def listing(folder: Path) -> str:
     """Returns the page that lists the runs."""
     rows = []
-    for run in runs(folder)[:MOST]:
+    for run in runs(folder)[:MAX_RUNS_LISTED]:
         word, url = verdict(run), quote(f"/{run.relative_to(folder)}/", errors="surrogatepass")
         name = escape(f"{run.parent.name} {store.start_time(run.name)}")
         rows.append(
-            f'<tr class="{word}"><td><b>{word}</b><td><a href="{url}{page.NAME}">{name}</a>'
+            f'<tr class="{word}"><td><b>{word}</b><td><a href="{url}{page.FILE_NAME}">{name}</a>'
             f'<td><a href="{url}">files</a><td><code>{escape(store.command(run))}</code>'
         )
     if not rows:
@@ -77,14 +77,14 @@ class Handler(SimpleHTTPRequestHandler):
             path = Path(self.translate_path(self.path)).resolve()
         except (OSError, RuntimeError, ValueError):  # a circular link, a NUL byte
             path = Path("/")
-        is_local = self.server.server_address[0] == LOCAL
-        if is_local and not OUR_HOST.fullmatch(self.headers.get("Host", "")):
+        is_local = self.server.server_address[0] == LOOPBACK_ADDRESS
+        if is_local and not LOCAL_HOST_HEADER.fullmatch(self.headers.get("Host", "")):
             return self.send_error(HTTPStatus.FORBIDDEN, "Only for localhost")
         if not path.is_relative_to(self.directory):
             return self.send_error(HTTPStatus.NOT_FOUND)
         if path == Path(self.directory):
             return self._send(listing(path))
-        if path.name == page.NAME and not path.exists():
+        if path.name == page.FILE_NAME and not path.exists():
             with suppress(OSError):  # not a run: the answer is that there is no such file
                 page.write(path.parent)
         return super().send_head()
@@ -105,13 +105,13 @@ class Server(ThreadingHTTPServer):
             super().handle_error(request, client_address)
 
 
-def server(folder: Path, port: int, host: str = LOCAL) -> Server:
+def server(folder: Path, port: int, host: str = LOOPBACK_ADDRESS) -> Server:
     """Returns a server of this store. Raises OSError if it cannot listen there."""
     handler = partial(Handler, directory=str(folder.resolve()))
     try:
         return Server((host, port), handler)
     except OSError as error:
-        why = f"{error.strerror}; try another --port{' or --host' * (host != LOCAL)}"
+        why = f"{error.strerror}; try another --port{' or --host' * (host != LOOPBACK_ADDRESS)}"
         raise OSError(error.errno, why, f"{host}:{port}") from error
 
 
@@ -123,7 +123,7 @@ def main(argv: list[str]) -> int:
     host_help = (
         "address to listen on; 0.0.0.0 lets other machines read all runs; default: %(default)s"
     )
-    parser.add_argument("-b", "--host", default=LOCAL, help=host_help)
+    parser.add_argument("-b", "--host", default=LOOPBACK_ADDRESS, help=host_help)
     args = parser.parse_args(argv)
     folder = Path("store")
     if not folder.is_dir():

@@ -37,7 +37,8 @@ def failures_in_logs(folder: Path, known_text: str = "") -> Iterator[Finding]:
     """
     groups: dict[tuple[str, str], tuple[tracebacks.Failure, Counter[str]]] = {}
     for log in sorted((folder / "node-logs").iterdir()):
-        lines = (text for _, text in node_log.read(log) if not text.startswith(node_log.MARK))
+        lines = (text for _, text in node_log.read(log)
+                 if not text.startswith(node_log.MARK_PREFIX))  # fmt: skip
         for failure in tracebacks.failures(lines):
             key = re.sub(r"\d+", "0", failure.error), failure.place
             groups.setdefault(key, (failure, Counter()))[1][log.stem] += 1

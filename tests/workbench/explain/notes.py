@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from ..clock import SECOND
 from ..files.finding import Finding
 from ..files.history import clients, shorten
-from ..files.journal import SHOWN
+from ..files.journal import MAX_QUOTED_BODY_CHARS
 from ..judge.verdict import get
 from ..run.record import Record
 from ..run.services import TYPES
@@ -96,6 +96,6 @@ def storm(record: Record) -> Iterator[Finding]:
     if is_flood or times > max(OFTEN * seconds, MANY * count):
         yield Finding(
             f"The nodes sent {per_op:,.0f} messages an operation, this one most often: {src} sent "
-            f"it to {dest} {times:,} times: {shorten(body, SHOWN)}",
+            f"it to {dest} {times:,} times: {shorten(body, MAX_QUOTED_BODY_CHARS)}",
             severity=record.cause_or("note") if is_flood else "note", node=src,
         )  # fmt: skip

@@ -7,7 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 
 from ..clock import milliseconds
-from ..files.history import OUTCOMES, Op, Operation, clients, operations
+from ..files.history import OUTCOME_WORDS, Op, Operation, clients, operations
 from ..judge.verdict import Results, get
 
 HEADS = ("", "operations", "ok", "failed", "unknown", "median", "p95", "max")
@@ -53,7 +53,7 @@ def table(all_ops: Iterable[Operation]) -> list[list[str]]:
     for name, ops in rows:
         count = Counter(op.type for op in ops)
         latencies = sorted(op.latency for op in ops if op.type == "ok")
-        numbers = [len(ops), *(count[type] for type in OUTCOMES)]
+        numbers = [len(ops), *(count[type] for type in OUTCOME_WORDS)]
         times = [milliseconds(quantile(latencies, part)) if latencies else "-" for part in PARTS]
         cells.append([name, *(f"{number:,}" for number in numbers), *times])
     return cells

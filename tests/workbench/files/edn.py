@@ -30,7 +30,7 @@ from functools import lru_cache
 from typing import Any, ClassVar
 
 MAX_DEPTH = 200  # nested collections: the writer is recursive, and Python's stack is finite
-LEAST, MOST = -(2**63), 2**63 - 1  # integers of 64 bits; an N is written behind others
+MIN_INT64, MAX_INT64 = -(2**63), 2**63 - 1  # integers outside this range get the suffix N
 
 
 class EDNError(ValueError):
@@ -118,7 +118,7 @@ _TOKEN = re.compile(
 )
 _INTEGER = re.compile(r"([-+]?[0-9]+)N?")
 _FLOAT = re.compile(r"([-+]?[0-9]+(?:\.[0-9]*)?(?:[eE][-+]?[0-9]+)?)M?")
-_WORDS = {
+_LITERALS = {
     "nil": None, "null": None, "true": True, "false": False,
     "##Inf": math.inf, "##-Inf": -math.inf, "##NaN": math.nan,
 }  # fmt: skip
@@ -193,8 +193,8 @@ def numbered(text: str) -> Iterator[tuple[int, Any]]:
 def _atom(word: str) -> Any:
     if word[0] == ":":
         return Keyword(word[1:])
-    if word in _WORDS:
-        return _WORDS[word]
+    if word in _LITERALS:
+        return _LITERALS[word]
     if match := _INTEGER.fullmatch(word):
         return int(match[1])
     if match := _FLOAT.fullmatch(word):
@@ -233,10 +233,10 @@ def dumps(value: Any, sort_keys: bool = False) -> str:
     if isinstance(value, int):  # the most frequent types come first
         if value is True or value is False:
             return "true" if value else "false"
-        return str(value) if LEAST <= value <= MOST else f"{value}N"
+        return str(value) if MIN_INT64 <= value <= MAX_INT64 else f"{value}N"
     if isinstance(value, (list, tuple)):
         # Reads of broadcast and g-set are long lists of integers.
-        if set(map(type, value)) == {int} and min(value) >= LEAST and max(value) <= MOST:
+        if set(map(type, value)) == {int} and min(value) >= MIN_INT64 and max(value) <= MAX_INT64:
             return str([*value]).replace(",", "")
         return f"[{' '.join([dumps(item, sort_keys) for item in value])}]"
     if isinstance(value, str):

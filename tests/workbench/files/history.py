@@ -22,15 +22,17 @@ from ..clock import SECOND
 from . import edn
 from .edn import EDNError, Keyword
 
-SHOWN = 60  # characters shown of a value
-TYPES = ("invoke", "ok", "fail", "info")
-OUTCOMES = {"ok": "ok", "fail": "failed", "info": "unknown"}  # words for each completion type
+MAX_VALUE_CHARS = 60
+EVENT_TYPES = ("invoke", "ok", "fail", "info")
+OUTCOME_WORDS = {"ok": "ok", "fail": "failed", "info": "unknown"}  # by completion type
 # Entries of an event's map that have a field of their own
-FIELDS = {*map(Keyword, ("process", "type", "f", "value", "time", "index", "error"))}
-KEYED = ("read", "write", "cas", "add", "broadcast")  # operations of registers and of sets
+OP_FIELDS = {*map(Keyword, ("process", "type", "f", "value", "time", "index", "error"))}
+KEYED_OPERATIONS = ("read", "write", "cas", "add", "broadcast")  # of registers and of sets
 # Other recorders' names for the start and the end of an operation in one record, and for the value
-SPANS = ({"call", "return"}, {"start", "end"}, {"start_time", "end_time"})
-VALUES = ("args", "element", "elements", "input", "ops", "output", "result", "ret", "val", "values")
+FOREIGN_TIME_FIELDS = ({"call", "return"}, {"start", "end"}, {"start_time", "end_time"})
+FOREIGN_VALUE_FIELDS = (
+    "args", "element", "elements", "input", "ops", "output", "result", "ret", "val", "values",
+)  # fmt: skip
 
 
 class HistoryError(ValueError):
@@ -42,7 +44,7 @@ class Op:
     """An event of a history."""
 
     process: int | str  # "nemesis" for faults
-    type: str  # one of TYPES
+    type: str  # one of EVENT_TYPES
     f: str
     value: Any
     time: int  # ns since the start of the run; 0 if the history has no times
@@ -92,7 +94,7 @@ def shorten(text: str, length: int) -> str:
     return f"{text[: length - 1 - tail]}…{text[len(text) - tail :]}"
 
 
-def show(value: Any, length: int = SHOWN) -> str:
+def show(value: Any, length: int = MAX_VALUE_CHARS) -> str:
     """Shows a value as EDN, shortened."""
     return shorten(edn.dumps(value), length)
 
@@ -229,11 +231,11 @@ def to_txt(op: Op) -> str:
 
 # Reading
 
-READABLE = """\
+FORMATS_HELP = """\
 It reads EDN (one `{:process 0, :type :invoke, :f :read, :value nil}` a line, one vector of such \
 maps, or one vector a line), the same as JSON, columns (`0  :invoke  :read  nil`), and logs with \
 such columns after `jepsen.util`"""
-GZIP = b"\x1f\x8b"  # the first bytes of a gzipped file
+GZIP_MAGIC = b"\x1f\x8b"
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,29 +249,30 @@ class Recorded:
     @property
     def is_undated_log(self) -> bool:
         """Tells whether it is a log without times, as Jepsen's console wrote from 2014 to 2016."""
-        return UNDATED.search(self.text) is not None
+        return UNDATED_LOG_LINE.search(self.text) is not None
 
     @property
     def is_cut_off(self) -> bool:
         """Whether the last event of a history in EDN or JSON is incomplete, and so left out."""
         last = self.text.rstrip().rpartition("\n")[2]
-        return bool(EDN.match(self.text)) and last.count("{") > last.count("}")
+        return bool(EDN_START.match(self.text)) and last.count("{") > last.count("}")
 
     def ops(self) -> list[Op]:
         """Returns the events. Raises HistoryError if the text is not a history."""
         try:
-            if EDN.match(self.text):
+            if EDN_START.match(self.text):
                 # A killed run may cut off the last event of its history, but not one of many lines.
                 return _from_edn(self.text, cut_off=self.line is None)
             ops = [*_from_log(self.text)]
             # Any other text may quote a few lines of a log.
-            if ops and (".log" in self.path.suffixes or FEW * len(ops) > self.text.count("\n")):
+            is_dense = MAX_LOG_LINES_PER_EVENT * len(ops) > self.text.count("\n")
+            if ops and (".log" in self.path.suffixes or is_dense):
                 return ops
         except EDNError as error:
             line = error.line + (self.line or 1) - 1
             raise HistoryError(f"{self.path}: line {line}: {error.problem}") from error
         raise HistoryError(
-            f"{self.path} holds no operation that `maelstrom check` can read. {READABLE}"
+            f"{self.path} holds no operation that `maelstrom check` can read. {FORMATS_HELP}"
         )
 
 
@@ -286,7 +289,7 @@ def histories(path: Path) -> list[Recorded]:
         raise HistoryError(f"{path} holds no history.edn: is it the folder of a run, in store/?")
     try:
         content = path.read_bytes()
-        if content.startswith(GZIP):
+        if content.startswith(GZIP_MAGIC):
             content = gzip.decompress(content)
     except (OSError, EOFError, zlib.error) as error:
         why = getattr(error, "strerror", None) or error
@@ -298,7 +301,7 @@ def histories(path: Path) -> list[Recorded]:
         for number, line in enumerate(text.split("\n"), 1)
         if (bare := line.strip()) and not bare.startswith(";")
     ]
-    if len(lines) > 1 and VECTOR.fullmatch(lines[0][1]):
+    if len(lines) > 1 and VECTOR_LINE.fullmatch(lines[0][1]):
         return [Recorded(path, line, number) for number, line in lines]
     return [Recorded(path, text)]
 
@@ -365,7 +368,7 @@ def _with_keys(ops: list[Op]) -> list[Op]:
     One event of an operation may lack the field. Other operations than those of registers and sets
     have no such key.
     """
-    events = [op for op in clients(ops) if op.f in KEYED]
+    events = [op for op in clients(ops) if op.f in KEYED_OPERATIONS]
     keys = {op.index: key for op in events if (key := op.extra("key")) is not None}
     if not keys or all(_has_key(op) for op in events if op.type == "invoke"):
         return ops
@@ -392,12 +395,13 @@ def _event(form: Any, index: int, invocations: dict[Any, Op]) -> Op:
     if all(isinstance(key, str) for key in form):
         form = _of_json(form)
 
-    if any(span <= {key.name.lower() for key in form} for span in SPANS):
+    if any(span <= {key.name.lower() for key in form} for span in FOREIGN_TIME_FIELDS):
         raise ValueError(
             'write two events for an operation, {"type": "invoke", ...} with the time of its start '
             'and {"type": "ok", ...} with that of its end, and sort all events by time'
         )
-    if Keyword("value") not in form and (names := {*map(Keyword, VALUES)} & form.keys()):
+    has_value = Keyword("value") in form
+    if not has_value and (names := {*map(Keyword, FOREIGN_VALUE_FIELDS)} & form.keys()):
         name = min(map(str, names))[1:]
         raise ValueError(f'its value is not read: rename "{name}" to "value"')
 
@@ -418,12 +422,12 @@ def _event(form: Any, index: int, invocations: dict[Any, Op]) -> Op:
     default_f = Keyword("txn") if is_transaction else None
     type_ = get("type", Keyword).name
     process = form.get(Keyword("process"), index if default_f and type_ != "invoke" else None)
-    if type_ not in TYPES:
+    if type_ not in EVENT_TYPES:
         raise ValueError(f":type must be invoke, ok, fail or info, not {type_[:40]}")
     process_id = process.name if isinstance(process, Keyword) else get("process", int, process)
     invocation = invocations.get(process_id) if type_ != "invoke" else None
     f = get("f", Keyword, Keyword(invocation.f) if invocation else default_f).name
-    if invocation and Keyword("value") not in form and (type_, f) != ("ok", "txn"):
+    if invocation and not has_value and (type_, f) != ("ok", "txn"):
         value = invocation.value
     op = Op(
         process=process_id,
@@ -433,7 +437,7 @@ def _event(form: Any, index: int, invocations: dict[Any, Op]) -> Op:
         time=get("time", (int, float), 0),
         index=get("index", int, index),
         error=form.get(Keyword("error")),
-        extras={key: item for key, item in form.items() if key not in FIELDS} or None,
+        extras={key: item for key, item in form.items() if key not in OP_FIELDS} or None,
     )
     if type_ == "invoke":
         invocations[process_id] = op
@@ -471,15 +475,15 @@ def _of_json(form: dict[str, Any]) -> dict[Keyword, Any]:
 
 # EDN begins with a map, a sequence or a tag, possibly after comments. A log begins with words, or
 # with words in brackets: `[jepsen worker 1]`.
-EDN = re.compile(r"(?:[\s,]|;[^\n]*\n)*(?:[{(]|\[(?![a-z]+ )|#(?=[^\s#]))")
-VECTOR = re.compile(r"\s*(?:\[.*\]|\(.*\))\s*")
+EDN_START = re.compile(r"(?:[\s,]|;[^\n]*\n)*(?:[{(]|\[(?![a-z]+ )|#(?=[^\s#]))")
+VECTOR_LINE = re.compile(r"\s*(?:\[.*\]|\(.*\))\s*")
 LOG_LINE = re.compile(
     r"""(?:\s*|.*\bjepsen\.[\w.$-]+\s*[-:]?\s+)   # the prefix in a console or a log
         (\d+|:nemesis)\s+ :(invoke|ok|fail|info)\s+ :(\S+)\s+ (\S.*)""",
     re.VERBOSE,
 )
-FEW = 20  # if fewer than one line in so many is an event, a text is no log
-UNDATED = re.compile(r"^\s*[A-Z]+\s+jepsen\.util\s+-\s+\d+\s+:", re.MULTILINE)
+MAX_LOG_LINES_PER_EVENT = 20  # a text with sparser events only quotes a log
+UNDATED_LOG_LINE = re.compile(r"^\s*[A-Z]+\s+jepsen\.util\s+-\s+\d+\s+:", re.MULTILINE)
 
 
 def _from_log(text: str) -> Iterator[Op]:

@@ -24,20 +24,20 @@ from .history import shorten
 
 Body = dict[str, Any]
 Message = dict[str, Any]
-NAME = "messages.jsonl"
-MOST = 200_000  # messages kept: half of them the first ones, half the last ones
-LENGTH = 1_000  # characters of a body in messages.jsonl
-WHOLE = 20_000_000  # characters of whole bodies in the memory; then only LENGTH of each is kept
-HEAD = "id", "src", "dest", "sent", "received", "type", "msg_id", "in_reply_to", "lost"  # of a line
-TYPE = 60  # characters kept of a type
-SHOWN = 300  # characters of a body in a sentence
+FILE_NAME = "messages.jsonl"
+MAX_MESSAGES_KEPT = 200_000  # half from the start of the run, half from its end
+MAX_BODY_CHARS = 1_000  # in messages.jsonl
+MAX_TOTAL_BODY_CHARS = 20_000_000  # in memory; beyond this, bodies are cut to MAX_BODY_CHARS
+HEADER_FIELDS = "id", "src", "dest", "sent", "received", "type", "msg_id", "in_reply_to", "lost"
+MAX_TYPE_CHARS = 60
+MAX_QUOTED_BODY_CHARS = 300  # in a sentence
 # Made once: making an encoder is slow.
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
 
 
 def shown(value: Any) -> str:
     """Writes a message, or a part of one, for a sentence."""
-    return shorten(_encode(value), SHOWN)
+    return shorten(_encode(value), MAX_QUOTED_BODY_CHARS)
 
 
 @dataclass(slots=True)
@@ -68,20 +68,20 @@ class Sent:
     @property
     def shown(self) -> str:
         """The body for a sentence."""
-        return shorten(self.body, SHOWN)
+        return shorten(self.body, MAX_QUOTED_BODY_CHARS)
 
 
 class Journal(dict[int, Sent]):
     """The messages of a run by id, in the order of sending. The ids count from 0.
 
-    Of more than MOST messages, it keeps the first and the last ones, half of them each.
+    Beyond MAX_MESSAGES_KEPT messages, the journal drops those in the middle of the run.
     """
 
     def __init__(self, messages: Iterable[Sent] = ()) -> None:
         super().__init__((message.id, message) for message in messages)
         self.count = len(self)  # of all messages that were sent
         self.traffic = Counter[tuple[str, str, str]]()  # of all events: by event, src and dest
-        self._half, self._room = MOST // 2, WHOLE
+        self._half, self._room = MAX_MESSAGES_KEPT // 2, MAX_TOTAL_BODY_CHARS
 
     def log(self, event: str, message: Message, time: int) -> None:
         """Records that a message is sent ("send"), received ("recv") or lost, as Network.watch."""
@@ -91,9 +91,9 @@ class Journal(dict[int, Sent]):
             body = message["body"]
             text = _encode(body)
             is_whole = len(text) < self._room
-            text = text if is_whole else shorten(text, LENGTH)
+            text = text if is_whole else shorten(text, MAX_BODY_CHARS)
             self._room -= len(text)
-            type = shorten(str(body.get("type")), TYPE)
+            type = shorten(str(body.get("type")), MAX_TYPE_CHARS)
             self[id] = Sent(
                 id, message["src"], message["dest"], time, type, text, [],
                 body.get("msg_id"), body.get("in_reply_to"), is_whole=is_whole,
@@ -111,10 +111,10 @@ class Journal(dict[int, Sent]):
     def to_jsonl(self) -> Iterator[str]:
         """Yields the lines of messages.jsonl."""
         for message in self.values():
-            head = json.dumps({name: getattr(message, name) for name in HEAD})
-            fits = message.is_whole and len(message.body) < LENGTH
+            head = json.dumps({name: getattr(message, name) for name in HEADER_FIELDS})
+            fits = message.is_whole and len(message.body) < MAX_BODY_CHARS
             # A whole body is JSON already. An excerpt becomes a JSON string.
-            body = message.body if fits else json.dumps(shorten(message.body, LENGTH))
+            body = message.body if fits else json.dumps(shorten(message.body, MAX_BODY_CHARS))
             yield f'{head[:-1]}, "body": {body}}}\n'
 
 
@@ -128,5 +128,5 @@ def read(folder: Path) -> Journal:
         text = body if is_whole else json.loads(body)
         return Sent(**json.loads(f"{head}}}"), body=text, is_whole=is_whole)
 
-    with (folder / NAME).open(encoding="utf-8") as lines:
+    with (folder / FILE_NAME).open(encoding="utf-8") as lines:
         return Journal(map(parse, lines))

@@ -16,10 +16,10 @@ from . import node_log
 from .edn import Keyword
 from .history import Op
 
-FORM = re.compile(
+ROLE_LINE = re.compile(
     r"(\S+) term ([0-9]{1,18}): ((follower|pre-candidate|candidate|leader)(?:(?: of |, ).*)?)"
 )
-TUTORIAL = re.compile(r"\b[Bb]ecame (follower|candidate|leader) for term ([0-9]{1,18})\b")
+TUTORIAL_ROLE_LINE = re.compile(r"\b[Bb]ecame (follower|candidate|leader) for term ([0-9]{1,18})\b")
 DOWN, PAUSED, SILENT = "down", "paused", "silent"
 
 
@@ -52,9 +52,9 @@ def leader(states: Mapping[str, State]) -> tuple[str, int] | None:
 
 def parse_state(node: str, text: str) -> State | None:
     """Parses a line; None if it does not have a regular form, or names another node."""
-    if match := TUTORIAL.search(text):
+    if match := TUTORIAL_ROLE_LINE.search(text):
         return State(match[1], int(match[2]), match[0])
-    match = FORM.fullmatch(text)
+    match = ROLE_LINE.fullmatch(text)
     if not match or match[1] != node:
         return None
     return State(match[4].removeprefix("pre-"), int(match[2]), match[3])
@@ -74,7 +74,7 @@ def spans(log: Path, until: int) -> Iterator[Span]:
     begin, state = 0, State(SILENT)
     role = state  # also during a pause
     for seconds, text in node_log.read(log):
-        mark = text.removeprefix(f"{node_log.MARK}{log.stem}: ")
+        mark = text.removeprefix(f"{node_log.MARK_PREFIX}{log.stem}: ")
         before = state
         if mark == "paused" and state.name != DOWN:
             state = State(PAUSED)

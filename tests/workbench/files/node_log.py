@@ -19,8 +19,8 @@ from pathlib import Path
 
 from ..clock import Aborted, now
 
-MARK = "--- "
-LINE = re.compile(r" *(\d+\.\d+)  (.*)")
+MARK_PREFIX = "--- "
+TIMED_LINE = re.compile(r" *(\d+\.\d+)  (.*)")
 
 
 class NodeLog:
@@ -37,7 +37,7 @@ class NodeLog:
         self.mark(f"start {self._starts}")
 
     def mark(self, text: str) -> None:
-        self.write([f"{MARK}{self._node_id}: {text}".encode()])
+        self.write([f"{MARK_PREFIX}{self._node_id}: {text}".encode()])
 
     def write(self, lines: Iterable[bytes]) -> None:
         """Writes lines, given without their line ends."""
@@ -55,9 +55,9 @@ class NodeLog:
         """Returns what the node printed in the last second before its last line."""
         last = deque[tuple[float, str]]()
         for time, text in read(self._path):
-            while last and (last[0][0] < time - 1 or text.startswith(MARK)):
+            while last and (last[0][0] < time - 1 or text.startswith(MARK_PREFIX)):
                 last.popleft()
-            if not text.startswith(MARK):
+            if not text.startswith(MARK_PREFIX):
                 last.append((time, text))
         return [text for _, text in last]
 
@@ -69,5 +69,5 @@ def read(log: Path) -> Iterator[tuple[float, str]]:
     """Yields the time, in seconds, and the text of each line. Lines without a time are skipped."""
     with log.open("rb") as lines:  # read line by line: a log may exceed the memory
         for line in lines:
-            if match := LINE.match(line.decode(errors="replace")):
+            if match := TIMED_LINE.match(line.decode(errors="replace")):
                 yield float(match[1]), match[2].rstrip()

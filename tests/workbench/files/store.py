@@ -13,10 +13,10 @@ from itertools import islice
 from pathlib import Path
 
 # Errors of a file system without symbolic links, such as that of a Windows drive
-NO_LINKS = {errno.EPERM, errno.ENOTSUP, errno.ENOSYS}
-COMMAND = "; command: "  # begins results.edn, before the command
-LOG = "jepsen.log"  # what a run printed, and its results
-SMALL = "small"  # folder of a small run that fails in the same way, in that of a run
+NO_SYMLINK_ERRNOS = {errno.EPERM, errno.ENOTSUP, errno.ENOSYS}
+COMMAND_PREFIX = "; command: "  # begins the first line of results.edn
+LOG_FILE = "jepsen.log"  # a run's console output and results
+SMALL_RUN_FOLDER = "small"  # in a run's folder; holds a small run that fails in the same way
 
 
 def make(workload: str) -> Path:
@@ -56,9 +56,9 @@ def command(folder: Path) -> str:
     Returns "" if no command is found.
     """
     line = _beginning(folder / "results.edn", 1)
-    if line.startswith(COMMAND):
-        return line.removeprefix(COMMAND).strip()
-    match = re.search(r"Command line:\s*(\S.*)", _beginning(folder / LOG, 50))
+    if line.startswith(COMMAND_PREFIX):
+        return line.removeprefix(COMMAND_PREFIX).strip()
+    match = re.search(r"Command line:\s*(\S.*)", _beginning(folder / LOG_FILE, 50))
     return match[1] if match else ""
 
 
@@ -124,5 +124,5 @@ def _link(name: Path, folder: Path) -> None:
         new.replace(name)
     except OSError as error:
         new.unlink(missing_ok=True)
-        if error.errno not in NO_LINKS:
+        if error.errno not in NO_SYMLINK_ERRNOS:
             raise OSError(error.errno, error.strerror, str(name)) from error

@@ -17,22 +17,22 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-PYTHON = re.compile(r"(\S.*)?Traceback \(most recent call last\)")  # also behind other text
+PYTHON_TRACEBACK = re.compile(r"(\S.*)?Traceback \(most recent call last\)")  # also after a prefix
 # First lines of the other languages: Go, Rust, Ruby, Elixir, PHP; and what node.py says
-START = re.compile(
+ERROR_START = re.compile(
     r"\bpanic: |\bfatal error:|^WARNING: DATA RACE|^thread '.*panicked at |"
     r"\.rb:\d+:in .*\(\S+\)$|^\*\* \(\w|^(PHP )?\w[\w ]+: .* in \S+(:| on line )\d+$|"
     r"^error \d+: |^the handler of '"
 )
 # Go prints "fatal error: ", the error and a newline one by one: a line of a log may come between.
-GO_LOG = re.compile(r"(\bfatal error:\D*?) ?\d{4}/\d\d/\d\d \d\d:.*")
-INNER = " ---> "  # begins C#'s line on the error behind an error
-CALL = re.compile(r"\s+at \S.*[)\d]$")  # a line below an error of JavaScript, Java or C#
-PLACE = re.compile(
+GO_INTERLEAVED_LOG = re.compile(r"(\bfatal error:\D*?) ?\d{4}/\d\d/\d\d \d\d:.*")
+INNER_PREFIX = " ---> "  # begins C#'s line on an inner exception
+STACK_FRAME = re.compile(r"\s+at \S.*[)\d]$")  # of JavaScript, Java or C#
+SOURCE_LOCATION = re.compile(
     r'File "(.+?)", line (\d+)|((?:file://)?[^\s"\'(:]+\.\w+)(?::(?:line )?| on line )(\d+)'
 )
 NODE_PY = Path(__file__).resolve().parents[3] / "node.py"
-LIBRARY = re.compile(  # lines that are not of the user's own code
+LIBRARY_FRAME = re.compile(  # lines that are not of the user's own code
     r"/lib/(python|ruby|node)|-packages/|/gems/|node_modules/|\bnode:|/go/pkg/mod/|"
     r"/go(-[\d.]+)?/src/[^./]+/|/rustc/|\bat (java|jdk|sun|kotlin|scala|clojure|System)\b|<frozen|"
     + re.escape(str(NODE_PY))
@@ -47,19 +47,21 @@ class Failure(NamedTuple):
 def failures(lines: Iterable[str]) -> Iterator[Failure]:
     """Yields the failures in a node's lines on stderr."""
     error, places, is_python, before = "", list[str](), False, ""
-    for line in (GO_LOG.sub(r"\1", line) for line in lines):
+    for line in (GO_INTERLEAVED_LOG.sub(r"\1", line) for line in lines):
         is_indented = line[:1].isspace()
-        if is_python and not is_indented:
+        was_python = is_python
+        is_python = was_python or bool(PYTHON_TRACEBACK.match(line))
+        if was_python and not is_indented:
             yield _failure(line, places[::-1])
             error, places, is_python = "", [], False
-        elif (is_python := is_python or bool(PYTHON.match(line))) or START.search(line):
+        elif is_python or ERROR_START.search(line):
             if error:
                 yield _failure(error, places)
                 places = []
             error = "" if is_python else line
             places += _places(line)
-        elif not error and CALL.match(line) and re.match(rf"\S|{INNER}", before):
-            error, places = before.removeprefix(INNER), _places(line)
+        elif not error and STACK_FRAME.match(line) and re.match(rf"\S|{INNER_PREFIX}", before):
+            error, places = before.removeprefix(INNER_PREFIX), _places(line)
         elif error and is_indented:
             places += _places(line)
         elif error.endswith(":"):  # Rust has the error on the line after the place
@@ -73,7 +75,7 @@ def failures(lines: Iterable[str]) -> Iterator[Failure]:
 
 
 def _places(line: str) -> list[str]:
-    match = None if LIBRARY.search(line) else PLACE.search(line)
+    match = None if LIBRARY_FRAME.search(line) else SOURCE_LOCATION.search(line)
     return [f"{match[1] or match[3]}:{match[2] or match[4]}"] if match else []
 
 

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 from ..files import edn
 
 T = TypeVar("T")
-WORD = 0xFFFFFFFF  # mask of 32 bits
-LEVELS = range(1, 8)  # of a tree for hashes of 32 bits
+MASK_32 = 0xFFFFFFFF
+TREE_LEVELS = range(1, 8)  # a hash of 32 bits fills seven levels of five bits
 
 
 def compare(left: Any, right: Any) -> int:
@@ -52,7 +52,7 @@ def set_order(value: Any) -> tuple[int, ...]:
 
     Values of other types are given no order.
     """
-    if type(value) is not int or not edn.LEAST <= value <= edn.MOST:
+    if type(value) is not int or not edn.MIN_INT64 <= value <= edn.MAX_INT64:
         return ()
     return _slots(_hash(value))
 
@@ -64,11 +64,11 @@ def in_list_order(lists: Collection[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
     slot.
     """
     slots = {member: _slots(_list_hash(member)) for member in lists}
-    sharing = Counter(path[:level] for path in slots.values() for level in LEVELS)
+    sharing = Counter(path[:level] for path in slots.values() for level in TREE_LEVELS)
 
     def place(member: tuple[Any, ...]) -> tuple[int, tuple[int, ...]]:
         path = slots[member]
-        return next((n for n in LEVELS if sharing[path[:n]] == 1), LEVELS[-1]), path
+        return next((n for n in TREE_LEVELS if sharing[path[:n]] == 1), TREE_LEVELS[-1]), path
 
     return sorted(lists, key=place)
 
@@ -87,9 +87,9 @@ def _list_hash(value: tuple[Any, ...]) -> int:
     code = 1
     for element in value:
         number = element if isinstance(element, int) else 0
-        code = (31 * code + (number ^ number >> 32)) & WORD
+        code = (31 * code + (number ^ number >> 32)) & MASK_32
     if code >> 31:  # folding a negative number's 64 bits to 32 inverts them
-        code ^= WORD
+        code ^= MASK_32
     code ^= code >> 20 ^ code >> 12
     return code ^ code >> 7 ^ code >> 4
 
@@ -100,14 +100,14 @@ def _hash(number: int) -> int:
     if not number:
         return 0
     code = 0
-    for word in (number & WORD, number >> 32 & WORD):
-        word = _rotate(word * 0xCC9E2D51 & WORD, 15) * 0x1B873593 & WORD
-        code = (_rotate(code ^ word, 13) * 5 + 0xE6546B64) & WORD
+    for word in (number & MASK_32, number >> 32 & MASK_32):
+        word = _rotate(word * 0xCC9E2D51 & MASK_32, 15) * 0x1B873593 & MASK_32
+        code = (_rotate(code ^ word, 13) * 5 + 0xE6546B64) & MASK_32
     code ^= 8  # number of hashed bytes
-    code = (code ^ code >> 16) * 0x85EBCA6B & WORD
-    code = (code ^ code >> 13) * 0xC2B2AE35 & WORD
+    code = (code ^ code >> 16) * 0x85EBCA6B & MASK_32
+    code = (code ^ code >> 13) * 0xC2B2AE35 & MASK_32
     return code ^ code >> 16
 
 
 def _rotate(word: int, bits: int) -> int:
-    return (word << bits | word >> (32 - bits)) & WORD
+    return (word << bits | word >> (32 - bits)) & MASK_32

@@ -72,51 +72,52 @@ strong-serializable (PL-SS) | strong-session-serializable strong-snapshot-isolat
     session-serializable | G2-item-realtime PL-SS-cycle-exists
 """
 
-WEAKER: dict[str, frozenset[str]] = {}  # each model with all weaker models, direct or not
-FORBIDDEN: dict[str, frozenset[str]] = {}  # each model with the anomalies that it forbids
-CANONICAL: dict[str, str] = {}  # Adya's names of models, where they differ; both are accepted
+WEAKER_MODELS: dict[str, frozenset[str]] = {}  # by model; direct or not
+FORBIDDEN_ANOMALIES: dict[str, frozenset[str]] = {}  # by model
+ADYA_NAMES: dict[str, str] = {}  # by model, where the names differ; both are accepted
 for _row in _ROWS.strip().split("\n"):
     (_name, *_adya), _below, _anomalies = map(str.split, _row.split("|"))
-    WEAKER[_name] = frozenset(_below).union(*(WEAKER[model] for model in _below))
-    FORBIDDEN[_name] = frozenset(_anomalies).union(*(FORBIDDEN[model] for model in _below))
+    WEAKER_MODELS[_name] = frozenset(_below).union(*(WEAKER_MODELS[model] for model in _below))
+    _inherited = [FORBIDDEN_ANOMALIES[model] for model in _below]
+    FORBIDDEN_ANOMALIES[_name] = frozenset(_anomalies).union(*_inherited)
     if _adya:
-        CANONICAL[_name] = _adya[0].strip("()")
+        ADYA_NAMES[_name] = _adya[0].strip("()")
 
 ALIASES = {
     "strict-serializable": "strong-serializable",
     "conflict-serializable": "serializable",
     "ROLA": "update-atomic",
-    **{adya: name for name, adya in CANONICAL.items()},
+    **{adya: name for name, adya in ADYA_NAMES.items()},
 }
 
 
 def model_name(name: str) -> str:
     """Returns the name in `_ROWS` of a model with any name. Raises HistoryError for others."""
     model = ALIASES.get(name, name)
-    if model not in WEAKER:
-        names = ", ".join(sorted({*WEAKER, *ALIASES}))
+    if model not in WEAKER_MODELS:
+        names = ", ".join(sorted({*WEAKER_MODELS, *ALIASES}))
         raise HistoryError(f"there is no consistency model {name[:80]}; there are: {names}")
     return model
 
 
 def forbidden(models: Iterable[str]) -> frozenset[str]:
     """Returns the anomalies that at least one of the models forbids."""
-    return frozenset().union(*(FORBIDDEN[model_name(model)] for model in models))
+    return frozenset().union(*(FORBIDDEN_ANOMALIES[model_name(model)] for model in models))
 
 
 def weaker_than(models: Iterable[str]) -> frozenset[str]:
     """Returns the models that are weaker than at least one of the given ones."""
-    return frozenset().union(*(WEAKER[model] for model in models))
+    return frozenset().union(*(WEAKER_MODELS[model] for model in models))
 
 
 def impossible(anomalies: Iterable[str]) -> set[str]:
     """Returns the models that forbid at least one of the anomalies."""
     types = set(anomalies)
-    return {model for model, forbids in FORBIDDEN.items() if types & forbids}
+    return {model for model, forbids in FORBIDDEN_ANOMALIES.items() if types & forbids}
 
 
 def ruled_out(anomalies: Iterable[str]) -> tuple[list[str], list[str]]:
     """Returns Elle's `:not` and `:also-not`: the weakest models ruled out, and all others."""
     models = impossible(anomalies)
-    weakest = {model for model in models if not models & WEAKER[model]}
+    weakest = {model for model in models if not models & WEAKER_MODELS[model]}
     return sorted(weakest), sorted(models - weakest)

@@ -11,10 +11,10 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from ..files.history import Pair
-from .consistency import WEAKER
+from .consistency import WEAKER_MODELS
 
 WW, WR, RW, PROCESS, REALTIME = 1, 2, 4, 8, 16
-NAMES = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "realtime"}
+EDGE_NAMES = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "realtime"}
 
 Node = TypeVar("Node", bound=Hashable)
 # Edges by their first and second vertex. An edge is a set of reasons: a sum of WW, WR, ...
@@ -114,7 +114,7 @@ def parts(out: Out) -> Iterator[Out]:
 
 # Does a cycle exist?
 
-_LEVELS = {
+_EDGES_BY_ISOLATION_LEVEL = {
     "read-uncommitted": WW,
     "read-committed": WW | WR,
     "snapshot-isolation": WW | WR,  # and an rw edge may follow each of these edges
@@ -122,11 +122,11 @@ _LEVELS = {
     "serializable": WW | WR | RW,
 }
 # Models in Elle's order, each with the edges whose cycles rule it out.
-EXISTENCE = {
+CYCLE_EDGES = {
     time + level: mask | reason
     for time, reason in {"": 0, "strong-session-": PROCESS, "strong-": REALTIME}.items()
-    for level, mask in _LEVELS.items()
-    if time + level in WEAKER
+    for level, mask in _EDGES_BY_ISOLATION_LEVEL.items()
+    if time + level in WEAKER_MODELS
 }
 
 
@@ -138,15 +138,15 @@ def allows_rw(model: str) -> bool:
 def cyclic_models(out: Out) -> Iterator[tuple[str, list[int]]]:
     """Yields each weakest model whose edges have a cycle, with a short cycle."""
     models: set[str] = set()
-    for model in EXISTENCE:
-        if not models & WEAKER[model] and (cycle := _cycle(out, model)):
+    for model in CYCLE_EDGES:
+        if not models & WEAKER_MODELS[model] and (cycle := _cycle(out, model)):
             yield model, cycle
             models.add(model)
 
 
 def _cycle(out: Out, model: str) -> list[int]:
     """Returns a short cycle of edges that rule out the model; [] if there is none."""
-    mask, rw = EXISTENCE[model], allows_rw(model)
+    mask, rw = CYCLE_EDGES[model], allows_rw(model)
 
     # The second part of a position tells whether an rw edge may follow.
     def successors(position: tuple[int, bool]) -> Iterator[tuple[int, bool]]:

@@ -14,12 +14,12 @@ from .register import Analysis
 
 # Lengths are in pixels.
 MARGIN = 20
-LINE = 19  # height of a line of text
-BOX = 2 * LINE  # height of a box
-CHARACTER = 7.6  # width of a character
-WORDS = 110  # characters of a line of text
-LABEL = 24  # characters of an operation
-DETAILS = 1000  # characters of a value in a tooltip
+LINE_HEIGHT = 19
+BOX_HEIGHT = 2 * LINE_HEIGHT
+CHAR_WIDTH = 7.6
+MAX_LINE_CHARS = 110
+MAX_LABEL_CHARS = 24
+MAX_TOOLTIP_CHARS = 1000  # of each value
 STYLE = """
 svg { background: white; color: #222;
   --ok: #6DB6FE; --info: #FFAA26; --fail: #FEB5DA; --bad: #C00; }
@@ -37,7 +37,7 @@ ARROWHEAD = (
     '<path d="M0 0L8 3L0 6" style="fill:context-stroke;stroke:none;marker:none"/></marker>'
 )
 Point = tuple[float, float]
-NO_XML = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+INVALID_XML_CHAR = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
 def tag(name: str, content: str = "", **attributes: object) -> str:
@@ -54,7 +54,7 @@ def hint(text: str) -> str:
 
 def _xml(text: str) -> str:
     """Escapes a text. Replaces the characters that XML does not allow."""
-    return escape(NO_XML.sub("\ufffd", text))
+    return escape(INVALID_XML_CHAR.sub("\ufffd", text))
 
 
 class Drawing:
@@ -66,16 +66,16 @@ class Drawing:
 
     def text(self, x: float, y: float, words: str, kind: str = "") -> float:
         """Writes a text below y, in as many lines as it needs. Returns the y of its end."""
-        for line in wrap(words, WORDS) or [""]:
-            y += LINE
-            self._grow(x + CHARACTER * len(line), y)
+        for line in wrap(words, MAX_LINE_CHARS) or [""]:
+            y += LINE_HEIGHT
+            self._grow(x + CHAR_WIDTH * len(line), y)
             place = {"x": round(x), "y": round(y - 5)}
             self.parts.append(tag("text", _xml(line), **place, class_=kind))
         return y
 
     def box(self, x: float, y: float, width: float, kind: str, tooltip: str) -> None:
-        self._grow(x + width, y + BOX)
-        place = {"x": round(x), "y": round(y), "width": round(width), "height": BOX, "rx": 3}
+        self._grow(x + width, y + BOX_HEIGHT)
+        place = {"x": round(x), "y": round(y), "width": round(width), "height": BOX_HEIGHT, "rx": 3}
         self.parts.append(tag("rect", hint(tooltip), **place, class_=kind))
 
     def arrow(self, points: Sequence[Point], kind: str = "", tooltip: str = "") -> None:
@@ -94,8 +94,8 @@ class Drawing:
 
 # A cycle of transactions
 
-LEFT = 60  # space for the last arrow
-TXN = 70  # characters of a transaction
+TXN_LEFT = 60  # leaves room for the arrow back to T1
+MAX_TXN_CHARS = 70
 
 
 def cycle(heading: str, txns: Sequence[Op], steps: Sequence[tuple[str, str]]) -> str:
@@ -104,31 +104,33 @@ def cycle(heading: str, txns: Sequence[Op], steps: Sequence[tuple[str, str]]) ->
     The last arrow leads back to the first transaction. That is the contradiction.
     """
     drawing = Drawing()
-    y = drawing.text(MARGIN, MARGIN, heading) + LINE
-    first = y + LINE
+    y = drawing.text(MARGIN, MARGIN, heading) + LINE_HEIGHT
+    first = y + LINE_HEIGHT
     for number, (op, (kind, words)) in enumerate(zip(txns, steps, strict=True)):
-        label = f"T{number + 1}: {show(op.value, TXN)} (process {op.process}, event {op.index})"
-        width = CHARACTER * len(label) + 20
-        drawing.box(LEFT, y, width, op.type, show(op.value, DETAILS))
-        drawing.text(LEFT + 10, y + 9, label)
-        y += BOX
+        value = show(op.value, MAX_TXN_CHARS)
+        label = f"T{number + 1}: {value} (process {op.process}, event {op.index})"
+        width = CHAR_WIDTH * len(label) + 20
+        drawing.box(TXN_LEFT, y, width, op.type, show(op.value, MAX_TOOLTIP_CHARS))
+        drawing.text(TXN_LEFT + 10, y + 9, label)
+        y += BOX_HEIGHT
         last = number + 1 == len(txns)
-        end = drawing.text(LEFT + 30, y + 5, f"{kind}: {words}", "bad" if last else "") + 5
+        end = drawing.text(TXN_LEFT + 30, y + 5, f"{kind}: {words}", "bad" if last else "") + 5
         if not last:
-            drawing.arrow([(LEFT + 15, y), (LEFT + 15, end)])
+            drawing.arrow([(TXN_LEFT + 15, y), (TXN_LEFT + 15, end)])
             y = end
-    back = [(LEFT, y - LINE), (LEFT - 30, y - LINE), (LEFT - 30, first), (LEFT, first)]
+    bend, bottom = TXN_LEFT - 30, y - LINE_HEIGHT
+    back = [(TXN_LEFT, bottom), (bend, bottom), (bend, first), (TXN_LEFT, first)]
     drawing.arrow(back, "bad")
-    drawing.text(LEFT + 30, end, "So T1 would come before itself, which is impossible.", "bad")
+    drawing.text(TXN_LEFT + 30, end, "So T1 would come before itself, which is impossible.", "bad")
     return str(drawing)
 
 
 # Orders of a register's operations
 
-START = 110  # left end of the tracks
-TRACK = 54  # height of a process's track
-GAP = 50  # between two events; has room for STEPS_KEPT strides
-STRIDE = 6  # between two steps at the same time
+TRACK_LEFT = 110
+TRACK_HEIGHT = 54  # each process has a track
+EVENT_SPACING = 50  # at least MAX_PATH_STEPS times STEP_SPACING
+STEP_SPACING = 6  # between two steps at the same time
 
 
 def orders(name: str, operations: Sequence[Operation], analysis: Analysis) -> str:
@@ -141,24 +143,24 @@ def orders(name: str, operations: Sequence[Operation], analysis: Analysis) -> st
     spans = _spans(selection)
     drawing = Drawing()
     y = drawing.text(MARGIN, MARGIN, f"{name[0].upper()}{name[1:]} is not linearizable")
-    y = drawing.text(MARGIN, y, analysis.why, "bad") + LINE
+    y = drawing.text(MARGIN, y, analysis.why, "bad") + LINE_HEIGHT
     tops = {}
     right = max(end for _, end in spans.values())
     for process in sorted({op.process for op in selection}, key=int):
         tops[process] = y
         drawing.text(MARGIN, y + 7, f"process {process}")
-        drawing.arrow([(START, y + BOX / 2), (right, y + BOX / 2)], "track")
-        y += TRACK
+        drawing.arrow([(TRACK_LEFT, y + BOX_HEIGHT / 2), (right, y + BOX_HEIGHT / 2)], "track")
+        y += TRACK_HEIGHT
     for op in selection:
         left, end = spans[op.start_index]
         kind = f"{op.type} bad" if op == failed else op.type
         drawing.box(left, tops[op.process], end - left, kind, _details(op))
     y = drawing.text(MARGIN, y, "The longest orders that the checker found:")
     for number, path in enumerate(analysis.final_paths, 1):
-        down = BOX - 16 + 12 * number / len(analysis.final_paths)  # orders lie side by side
+        down = BOX_HEIGHT - 16 + 12 * number / len(analysis.final_paths)  # orders lie side by side
         # Each step is drawn within its operation, and after the step before it.
-        begins = [spans[step.operation.start_index][0] + STRIDE for step in path]
-        moments = accumulate(begins, lambda x, begin: max(x + STRIDE, begin))
+        begins = [spans[step.operation.start_index][0] + STEP_SPACING for step in path]
+        moments = accumulate(begins, lambda x, begin: max(x + STEP_SPACING, begin))
         points = [
             (x, tops[step.operation.process] + down) for x, step in zip(moments, path, strict=True)
         ]
@@ -174,13 +176,14 @@ def orders(name: str, operations: Sequence[Operation], analysis: Analysis) -> st
 
 
 def _label(op: Operation) -> str:
-    return shorten(str(op), LABEL) + (" failed" if op.type == "fail" else "")
+    return shorten(str(op), MAX_LABEL_CHARS) + (" failed" if op.type == "fail" else "")
 
 
 def _details(op: Operation) -> str:
-    error = "" if op.error is None else f", error {show(op.error, DETAILS)}"
+    error = "" if op.error is None else f", error {show(op.error, MAX_TOOLTIP_CHARS)}"
     end = "the end" if op.end_index is None else op.end_index
-    return f"{shorten(str(op), DETAILS)}: {op.type}{error}, from event {op.start_index} to {end}"
+    text = shorten(str(op), MAX_TOOLTIP_CHARS)
+    return f"{text}: {op.type}{error}, from event {op.start_index} to {end}"
 
 
 def _relevant_operations(operations: Sequence[Operation], analysis: Analysis) -> list[Operation]:
@@ -199,14 +202,14 @@ def _spans(operations: Sequence[Operation]) -> dict[int, Point]:
     events = {op.start_index: op for op in operations}
     events |= {op.end_index: op for op in operations if op.end_index is not None}
     spans: dict[int, Point] = {}
-    x = float(START)
+    x = float(TRACK_LEFT)
     for index, op in sorted(events.items()):
-        x += GAP
-        start, end = spans.get(op.start_index, (x, x + CHARACTER * len(_label(op)) + 16))
+        x += EVENT_SPACING
+        start, end = spans.get(op.start_index, (x, x + CHAR_WIDTH * len(_label(op)) + 16))
         if index == op.end_index:
             x = end = max(x, end)
         spans[op.start_index] = start, end
-    edge = max(end for _, end in spans.values()) + GAP
+    edge = max(end for _, end in spans.values()) + EVENT_SPACING
     for op in operations:
         if op.end_index is None:
             spans[op.start_index] = spans[op.start_index][0], edge

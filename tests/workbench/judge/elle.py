@@ -50,13 +50,13 @@ from ..files.edn import Keyword, identity, keyed
 from ..files.finding import Finding
 from ..files.history import HistoryError, Op, clients, paired
 from . import consistency, cycles, drawing
-from .cycles import EXISTENCE, NAMES, PROCESS, REALTIME, RW, WR, WW, Access, Graph
+from .cycles import CYCLE_EDGES, EDGE_NAMES, PROCESS, REALTIME, RW, WR, WW, Access, Graph
 from .transactions import Transactions, Txn, describe, show
 from .verdict import Verdict, at, reason, warning
 
-EXPLAINED = 8  # anomalies of each type that are explained in words
-STEPS_SHOWN = 40  # of a cycle; the middle of a longer one is left out
-EMPTY = "empty-transaction-graph"
+MAX_EXPLAINED_PER_TYPE = 8  # anomalies explained in words
+MAX_CYCLE_STEPS_SHOWN = 40  # the middle of a longer cycle is left out
+EMPTY_GRAPH = "empty-transaction-graph"
 
 Key = Any
 Version = Any
@@ -256,14 +256,15 @@ def decide(
     if "internal" in by_type and "internal" not in bad:
         allowed = f"{by_type['internal'][0].words}\n  {' and '.join(models)} allows that."
         warnings.append(warning(allowed, *by_type["internal"][0].events))
-    reported = _without_redundant({*by_type} & {*bad, EMPTY})
+    reported = _without_redundant({*by_type} & {*bad, EMPTY_GRAPH})
     if registers:
-        bad |= {EMPTY}
+        bad |= {EMPTY_GRAPH}
     forbidden = [type for type in reported if type in bad]
     entries: dict[str, Any] = {}
     if reported:
         explanations = {
-            type: [case.words for case in by_type[type][:EXPLAINED]] for type in reported
+            type: [case.words for case in by_type[type][:MAX_EXPLAINED_PER_TYPE]]
+            for type in reported
         }
         weakest, stronger = consistency.ruled_out(by_type)
         entries = {
@@ -274,9 +275,9 @@ def decide(
         }
     why = [_example(by_type[type]) for type in reported]
     why.sort(key=lambda finding: len(finding.text))
-    files = _files(by_type[type] for type in reported if type != EMPTY)
+    files = _files(by_type[type] for type in reported if type != EMPTY_GRAPH)
     if forbidden:
-        if forbidden == [EMPTY]:
+        if forbidden == [EMPTY_GRAPH]:
             why.append(reason("The real Maelstrom calls such a run invalid."))
         else:
             verdict = f"The history is not {' and '.join(models)}: it has {', '.join(forbidden)}."
@@ -297,9 +298,9 @@ def _strongest(anomalies: Iterable[str], models: Iterable[str]) -> str:
     below = consistency.weaker_than(map(consistency.model_name, models))
     in_time = any(type.endswith("-realtime") for type in consistency.forbidden(models))
     untested = PROCESS if in_time else 0
-    tested = {model for model in below & EXISTENCE.keys() if not EXISTENCE[model] & untested}
+    tested = {model for model in below & CYCLE_EDGES.keys() if not CYCLE_EDGES[model] & untested}
     hold = tested - consistency.impossible(anomalies)
-    strongest = [model for model in EXISTENCE if model in hold - consistency.weaker_than(hold)]
+    strongest = [model for model in CYCLE_EDGES if model in hold - consistency.weaker_than(hold)]
     if not strongest:
         return "No weaker model holds."
     if len(strongest) == 1:
@@ -307,7 +308,7 @@ def _strongest(anomalies: Iterable[str], models: Iterable[str]) -> str:
     return f"The strongest models that hold are {', '.join(strongest[:-1])} and {strongest[-1]}."
 
 
-MANY = 50  # transactions of which some should depend on others
+MIN_TXNS_TO_EXPECT_EDGES = 50
 
 
 def _anomalies_by_type(
@@ -325,10 +326,10 @@ def _anomalies_by_type(
     if graph.empty:
         count = sum(op.type == "ok" for op in clients(ops))
         words = "No transaction depends on another one, so there is nothing to judge. " + (
-            "Run the test longer, or at a higher rate." if count < MANY else
+            "Run the test longer, or at a higher rate." if count < MIN_TXNS_TO_EXPECT_EDGES else
             f"Of {count:,} transactions, none read what another one wrote: do reads find writes?"
         )  # fmt: skip
-        by_type[EMPTY] = [Anomaly(EMPTY, words)]
+        by_type[EMPTY_GRAPH] = [Anomaly(EMPTY_GRAPH, words)]
     return by_type
 
 
@@ -344,10 +345,10 @@ def _files(groups: Iterable[Sequence[Anomaly]]) -> dict[str, str]:
     files = {}
     for anomalies in groups:
         type = anomalies[0].type
-        texts = list(dict.fromkeys(case.words for case in anomalies))[:EXPLAINED]
+        texts = list(dict.fromkeys(case.words for case in anomalies))[:MAX_EXPLAINED_PER_TYPE]
         numbered = (f"{type} #{number}\n\n{words}" for number, words in enumerate(texts))
         files[f"elle/{type}.txt"] = "\n\n\n".join(numbered) + "\n"
-        for number, case in enumerate(anomalies[:EXPLAINED]):
+        for number, case in enumerate(anomalies[:MAX_EXPLAINED_PER_TYPE]):
             if case.steps:
                 heading = case.words.split("\n")[0]
                 files[f"elle/{type}/{number}.svg"] = drawing.cycle(heading, case.events, case.steps)
@@ -358,11 +359,11 @@ def _without_redundant(types: set[str]) -> list[str]:
     """Sorts types. Drops the mere existence of a cycle if another anomaly rules out its model."""
     specific_types = {type for type in types if not type.endswith("-cycle-exists")}
     models = consistency.impossible(specific_types)
-    return sorted(types - {_existence_type(model) for model in EXISTENCE if model in models})
+    return sorted(types - {_existence_type(model) for model in CYCLE_EDGES if model in models})
 
 
 def _existence_type(model: str) -> str:
-    return f"{consistency.CANONICAL.get(model, model)}-cycle-exists"
+    return f"{consistency.ADYA_NAMES.get(model, model)}-cycle-exists"
 
 
 def _changed_replies(ops: Sequence[Op]) -> Iterator[Finding]:
@@ -414,7 +415,7 @@ def _explain(graph: Graph, cycle: Sequence[int]) -> Anomaly:
         after = (number + 1) % count
         words = _step(graph, cycle[number], cycle[after], label, number + 1, after + 1)
         words = f"T{number + 1} comes before T{after + 1}, since {words}."
-        steps.append((NAMES[label], words))
+        steps.append((EDGE_NAMES[label], words))
     lines = [
         f"{type}: {subject} no possible order.",
         *_without_middle([f"  T{number} is {describe(op)}" for number, op in enumerate(txns, 1)]),
@@ -449,15 +450,15 @@ def _step(graph: Graph, vertex: int, other: int, label: int, number: int, after:
 
 
 def _without_middle(lines: list[str]) -> list[str]:
-    if len(lines) <= STEPS_SHOWN:
+    if len(lines) <= MAX_CYCLE_STEPS_SHOWN:
         return lines
-    half = STEPS_SHOWN // 2
+    half = MAX_CYCLE_STEPS_SHOWN // 2
     return [*lines[:half], f"  ... {len(lines) - 2 * half} more ...", *lines[-half:]]
 
 
 def _existence(model: str, vertices: list[int]) -> Anomaly:
     type = _existence_type(model)
-    kinds = [name for reason, name in NAMES.items() if EXISTENCE[model] & reason]
+    kinds = [name for reason, name in EDGE_NAMES.items() if CYCLE_EDGES[model] & reason]
     after = ", each of which an rw edge may follow," if cycles.allows_rw(model) else ""
     words = (
         f"{type}: the edges {' '.join(kinds)}{after} form a cycle among the transactions with "

@@ -50,17 +50,17 @@ from ..files.finding import Finding
 from ..files.history import Op, clients, show
 from .clojure import in_order
 from .cycles import WR, Access, Graph
-from .elle import EMPTY, Anomaly, cyclic, link_realtime
+from .elle import EMPTY_GRAPH, Anomaly, cyclic, link_realtime
 from .kafka_log import Event, History, Key, Message
 from .verdict import Verdict, missing, mistyped, reason
 
-ALLOWED = {"int-send-skip"}
-REBALANCED = {"poll-skip", "nonmonotonic-poll"}  # allowed if clients subscribe to keys
-LACKS = {EMPTY, "lost-write", "unseen"}  # later polls could show it
-OF_OFFSETS = ("duplicate", "inconsistent-offsets")
-ASSIGNS = ("assign", "subscribe")  # operations that choose the keys of a client's polls
-SLOW = 0.5  # seconds; slower polls may not reach the end of a log in time
-KEPT = 32  # errors kept of a type
+ALLOWED_ERRORS = {"int-send-skip"}
+REBALANCE_ERRORS = {"poll-skip", "nonmonotonic-poll"}  # allowed if clients subscribe to keys
+MISSING_DATA_ERRORS = {EMPTY_GRAPH, "lost-write", "unseen"}  # later polls could still clear these
+OFFSET_ERRORS = ("duplicate", "inconsistent-offsets")
+ASSIGN_OPERATIONS = ("assign", "subscribe")  # they choose the keys of a client's polls
+SLOW_POLL_SECONDS = 0.5  # slower polls may not reach the end of a log in time
+MAX_ERRORS_PER_TYPE = 32
 
 
 def check(ops: Sequence[Op]) -> Verdict:
@@ -69,14 +69,15 @@ def check(ops: Sequence[Op]) -> Verdict:
         return Verdict.of(None, {"error": foreign.text}, [foreign])
     errors = history.errors()
     types = sorted(errors)
-    allowed = ALLOWED | (REBALANCED if any(op.f == "subscribe" for op in ops) else set())
+    subscribes = any(op.f == "subscribe" for op in ops)
+    allowed = ALLOWED_ERRORS | REBALANCE_ERRORS if subscribes else ALLOWED_ERRORS
     bad = [type for type in types if type not in allowed]
     # A message at several offsets has no place in the order, so other errors may only follow.
-    causes = [type for type in bad if "duplicate" not in errors or type in OF_OFFSETS]
+    causes = [type for type in bad if "duplicate" not in errors or type in OFFSET_ERRORS]
     groups = [errors[type] for type in causes if not type.endswith("-cycle-exists")]
     first = [group[0] for group in groups]  # one error of each type, then the others
     others = [case for group in groups for case in group[1:]]
-    why = [(missing if case.type in LACKS else reason)(case.words, *case.events)
+    why = [(missing if case.type in MISSING_DATA_ERRORS else reason)(case.words, *case.events)
            for case in [*first, *others]]  # fmt: skip
     valid: bool | None = not bad
     if not history.ops:
@@ -84,9 +85,10 @@ def check(ops: Sequence[Op]) -> Verdict:
     entries: dict[str, Any] = {
         "bad-error-types": [Keyword(type) for type in bad],
         "error-types": [Keyword(type) for type in types],
-        **{type: keyed({"count": len(group), "errs": [case.words for case in group[:KEPT]]})
-           for type, group in errors.items()},
-    }  # fmt: skip
+    }
+    for type, group in errors.items():
+        examples = [case.words for case in group[:MAX_ERRORS_PER_TYPE]]
+        entries[type] = keyed({"count": len(group), "errs": examples})
     return Verdict.of(valid, entries, why)
 
 
@@ -191,7 +193,8 @@ class Search(History):
                 words += f" Message {show(first)} is at offset {log.places[log.first[first]]}, and "
                 words += f"the polls reach only offset {log.places[reach]}."
                 slowest = max(event.op.time - event.begun.time for event in acknowledged) / SECOND
-                words += f" The slowest operation took {slowest:.1f} s." if slowest > SLOW else ""
+                if slowest > SLOW_POLL_SECONDS:
+                    words += f" The slowest operation took {slowest:.1f} s."
             yield error("unseen", words)
 
     def _order(self) -> Iterator[Anomaly]:
@@ -236,7 +239,7 @@ class Search(History):
         memory: dict[int | str, dict[Key, Event]] = defaultdict(dict)
         for op in self.ops:
             last = memory[op.process]
-            if op.f in ASSIGNS and op.type in ("ok", "info"):
+            if op.f in ASSIGN_OPERATIONS and op.type in ("ok", "info"):
                 assigned = map(identity, op.value) if isinstance(op.value, list) else ()
                 memory[op.process] = {key: last[key] for key in assigned if key in last}
             event = self.by_index.get(op.index)
@@ -258,7 +261,7 @@ class Search(History):
         link_realtime(graph, (event.op for event in self.events))
         if graph.empty and self.ops:
             words = "no two sends or polls are related by time or by a message: too few to judge."
-            yield error(EMPTY, words)
+            yield error(EMPTY_GRAPH, words)
         yield from cyclic(graph)
 
     def foreign(self) -> Finding | None:

@@ -12,7 +12,7 @@ from ..files.history import HistoryError, Op, paired, show
 from .clojure import set_order
 from .verdict import at
 
-FS = ("send", "poll", "txn")  # operations with micro-ops
+OPERATIONS_WITH_MICRO_OPS = ("send", "poll", "txn")
 
 Key = Any  # an identity, like a message
 Message = Any
@@ -87,7 +87,9 @@ class History:
         invocations = {op.index: start for op, start in paired(ops)}
         # The events of sends, polls and transactions, and the completions among them.
         self.events = [
-            Event(op, invocations.get(op.index, op), *_micro_ops(op)) for op in ops if op.f in FS
+            Event(op, invocations.get(op.index, op), *_micro_ops(op))
+            for op in ops
+            if op.f in OPERATIONS_WITH_MICRO_OPS
         ]
         self.completions = [event for event in self.events if event.op.type != "invoke"]
         self.by_index = {event.op.index: event for event in self.completions}

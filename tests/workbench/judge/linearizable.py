@@ -11,13 +11,15 @@ from ..files.edn import identity, keyed
 from ..files.finding import Finding
 from ..files.history import Op, by_key, operations, show
 from . import drawing
-from .register import BUDGET, USUAL, Analysis, Assumptions, analyse
+from .register import DEFAULT_ASSUMPTIONS, DEFAULT_BUDGET, Analysis, Assumptions, analyse
 from .verdict import UNKNOWN, Verdict, merge
 
-IGNORED = ". The real Maelstrom's checker ignores errors 20 and 22, and reads of nil"
+MAELSTROM_IGNORES_NOTE = ". The real Maelstrom's checker ignores errors 20 and 22, and reads of nil"
 
 
-def check(ops: Sequence[Op], budget: int = BUDGET, assumptions: Assumptions = USUAL) -> Verdict:
+def check(
+    ops: Sequence[Op], budget: int = DEFAULT_BUDGET, assumptions: Assumptions = DEFAULT_ASSUMPTIONS
+) -> Verdict:
     """Judges a history of a register, or of a register for each key.
 
     If only errors 20 and 22 and reads of nil contradict a key's other answers, the key is valid,
@@ -32,7 +34,7 @@ def check(ops: Sequence[Op], budget: int = BUDGET, assumptions: Assumptions = US
         if analysis.valid is False:
             lenient = analyse(events, budget, replace(assumptions, strict=False), name)
             if lenient.valid is not False:
-                findings.append(_finding(analysis, "warning", IGNORED))
+                findings.append(_finding(analysis, "warning", MAELSTROM_IGNORES_NOTE))
             analysis = lenient
         valid[key] = analysis.valid
         if analysis.valid is not True:

@@ -51,19 +51,19 @@ from ..files.edn import Keyword, identity
 from ..files.history import HistoryError, Op, Operation, operations, show
 from .verdict import at
 
-BUDGET = 1_200_000  # configurations kept in memory; each takes some 400 bytes
-WIDE = 1024  # each WIDE bits of its masks make a configuration count once more
-PATHS_KEPT = 10
-STEPS_KEPT = 8
+DEFAULT_BUDGET = 1_200_000  # configurations kept in memory; each takes some 400 bytes
+MASK_BITS_PER_BUDGET_UNIT = 1024  # a configuration with long masks takes more of the budget
+MAX_FINAL_PATHS = 10
+MAX_PATH_STEPS = 8
 
 ABSENT = 0  # the state of a register that was never written
 NULL = 1
-NOT_FOUND = {20, "key-does-not-exist"}
-MISMATCH = {22, "precondition-failed"}
+NOT_FOUND_ERRORS = {20, "key-does-not-exist"}
+MISMATCH_ERRORS = {22, "precondition-failed"}
 
 
-NOTHING = "nothing"
-MISMATCHED = "mismatch"
+CAS_NO_EFFECT = "nothing"
+CAS_MISMATCH = "mismatch"
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,13 +71,13 @@ class Assumptions:
     """Facts about a register that its history does not state."""
 
     initial: Any = None  # the value before the first write; None for an absent key
-    # Meaning of a failed cas without an error. NOTHING: it had no effect. MISMATCHED: in addition,
-    # the register did not hold the expected value. Then a read of nil says that it held none.
-    failed_cas: str = NOTHING
+    # Meaning of a failed cas without an error. CAS_NO_EFFECT: the cas had no effect. CAS_MISMATCH:
+    # also, the register held another value, and a read of nil proves that it held no value.
+    failed_cas: str = CAS_NO_EFFECT
     strict: bool = True  # whether errors 20 and 22 and reads of nil say something
 
 
-USUAL = Assumptions()
+DEFAULT_ASSUMPTIONS = Assumptions()
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,11 +120,14 @@ class Register:
     """The rules of a history's operations. The register's states are numbered."""
 
     def __init__(
-        self, ops: Sequence[Op], name: str = "the register", assumptions: Assumptions = USUAL
+        self,
+        ops: Sequence[Op],
+        name: str = "the register",
+        assumptions: Assumptions = DEFAULT_ASSUMPTIONS,
     ) -> None:
         self.name = name
         self.assumptions = assumptions
-        self._mismatched = assumptions.failed_cas == MISMATCHED
+        self._mismatched = assumptions.failed_cas == CAS_MISMATCH
         self._numbers: dict[Hashable, int] = {None: NULL}
         self.values: list[Any] = [None, None]
         initial = assumptions.initial
@@ -178,13 +181,13 @@ class Register:
 
     def _failed(self, operation: Operation) -> Rule | None:
         error, is_evidence = error_code(operation.error), self.assumptions.strict
-        if operation.f in ("read", "cas") and is_evidence and error in NOT_FOUND:
+        if operation.f in ("read", "cas") and is_evidence and error in NOT_FOUND_ERRORS:
             return Rule(operation, frozenset([ABSENT]), None)
         if operation.f != "cas":
             return None
         if error is None:
             is_evidence, error = self._mismatched, 22
-        if is_evidence and error in MISMATCH:
+        if is_evidence and error in MISMATCH_ERRORS:
             return Rule(operation, self._seen(operation.value[0]), None, negated=True)
         return None
 
@@ -219,7 +222,8 @@ class Register:
         if self._numbers.get(value) in {rule.makes for rule in (*self.known, *self.unknown)}:
             return None
         for failed in self.failed:
-            if failed.f == "cas" and error_code(failed.error) in {None} | NOT_FOUND | MISMATCH:
+            code = error_code(failed.error)
+            if failed.f == "cas" and code in {None, *NOT_FOUND_ERRORS, *MISMATCH_ERRORS}:
                 continue  # it found another value
             written = failed.value[1] if failed.f == "cas" else failed.value
             earlier = failed.start_index < (operation.end_index or 0)
@@ -248,7 +252,7 @@ Configuration = tuple[int, int, int, int, Link]  # level, mask, state, used; its
 
 
 def analyse(
-    ops: Sequence[Op], budget: int = BUDGET, assumptions: Assumptions = USUAL,
+    ops: Sequence[Op], budget: int = DEFAULT_BUDGET, assumptions: Assumptions = DEFAULT_ASSUMPTIONS,
     name: str = "the register",
 ) -> Analysis:  # fmt: skip
     """Searches for a linearizable order of the events of one key.
@@ -295,7 +299,7 @@ def _search(
             if any(other & used == other for other in before):
                 continue  # that one can reach all that this one can (Lowe's memoization)
             seen[level, mask, state] = [*(other for other in before if other & used != used), used]
-            count += 1 + (mask.bit_length() + used.bit_length()) // WIDE
+            count += 1 + (mask.bit_length() + used.bit_length()) // MASK_BITS_PER_BUDGET_UNIT
             if count > budget:
                 return None
             placed = (level + mask.bit_count()) * (len(register.unknown) + 1) + used.bit_count()
@@ -357,7 +361,7 @@ def _invalid(register: Register, failed: Rule, dead_ends: dict[int, Link]) -> An
     operation = failed.operation
     ends = sorted(
         dead_ends.items(), key=lambda end: (_is_open(_last_change(end[1])), register.show(end[0]))
-    )[:PATHS_KEPT]
+    )[:MAX_FINAL_PATHS]
     writes = [_last_change(link) for _, link in ends[:2]]
     proofs = [_proof(link, operation) for _, link in ends[:2]]
     held = [f"{register.held(state)}: {register.origin(link)}" for state, link in ends[:2]]
@@ -440,9 +444,9 @@ def _candidates(known: list[Rule], most: int) -> list[list[int]]:
 
 def _last_steps(register: Register, link: Link | None) -> list[Step]:
     steps: list[Step] = []
-    while link and len(steps) < STEPS_KEPT:
+    while link and len(steps) < MAX_PATH_STEPS:
         previous, rules, state = link
         before = register.show(previous[2]) if previous else ""  # the first link has no rules
         steps += [Step(rule.operation, before, register.show(state)) for rule in reversed(rules)]
         link = previous
-    return steps[:STEPS_KEPT][::-1]
+    return steps[:MAX_PATH_STEPS][::-1]

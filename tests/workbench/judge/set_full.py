@@ -37,9 +37,9 @@ from ..files.history import HistoryError, Op, Pair, by_key, clients, paired, sho
 from .clojure import in_order
 from .verdict import Results, Verdict, at, merge, missing, mistyped, original, reason, warning
 
-ADDS = ("add", "broadcast")
+ADD_OPERATIONS = ("add", "broadcast")
 QUANTILES = (0, 0.5, 0.95, 0.99, 1)
-WORST_KEPT = 8
+MAX_WORST_STALE = 8
 
 
 @dataclass(slots=True)
@@ -108,7 +108,7 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
     elements = {
         identity(op.value): Element(op.value, op)
         for op in events
-        if op.type == "invoke" and op.f in ADDS
+        if op.type == "invoke" and op.f in ADD_OPERATIONS
     }
     oks = [pair for pair in paired(events) if pair[0].type == "ok"]
     reads = [pair for pair in oks if pair[1].f == "read"]
@@ -126,7 +126,7 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
         if name != "stable":
             entries[name] = [element.value for element in group]
     worst = sorted(by_outcome["stale"], key=lambda element: element.latency)[::-1]
-    entries["worst-stale"] = [element.to_map() for element in worst[:WORST_KEPT]]
+    entries["worst-stale"] = [element.to_map() for element in worst[:MAX_WORST_STALE]]
     entries |= {"duplicated-count": 0, "duplicated": {}}  # Jepsen's checker never finds any
     for name in ("stable", "lost"):
         if by_outcome[name]:
@@ -151,7 +151,9 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
 def _find_known(elements: dict[Any, Element], oks: Sequence[Pair]) -> None:
     unknown = set(elements)
     for op, _ in oks:
-        names = _identities(op) if op.f == "read" else [identity(op.value)] if op.f in ADDS else []
+        if op.f != "read" and op.f not in ADD_OPERATIONS:
+            continue
+        names = _identities(op) if op.f == "read" else [identity(op.value)]
         for name in unknown.intersection(names):
             if elements[name].add.index < op.index:
                 elements[name].known = op
@@ -168,7 +170,7 @@ def _overlooked(events: Sequence[Op], valid: bool) -> tuple[list[Finding], set[i
     foreign: dict[Any, Finding] = {}
     repeated: list[Finding] = []
     for op in events:
-        if op.type == "invoke" and op.f in ADDS:
+        if op.type == "invoke" and op.f in ADD_OPERATIONS:
             added.add(identity(op.value))
         elif (op.type, op.f) == ("ok", "read"):
             names = _identities(op)

@@ -17,8 +17,8 @@ from ..files.history import Op, show
 from .clojure import compare, in_order
 from .verdict import Verdict, at, reason
 
-DUPLICATES_KEPT = 48
-SAME = "Let all ids be strings, or all be numbers."
+MAX_DUPLICATES_LISTED = 48
+MIXED_IDS_REMEDY = "Let all ids be strings, or all be numbers."
 
 
 def check(ops: Sequence[Op]) -> Verdict:
@@ -34,8 +34,9 @@ def check(ops: Sequence[Op]) -> Verdict:
         span = _range([op.value for op in acknowledged])
     except TypeError as error:
         valid, span = None, None
-        why.insert(0, reason(f"{error}, so the real checker crashes on these ids. {SAME}"))
-    worst = sorted(duplicated, key=len, reverse=True)[:DUPLICATES_KEPT]
+        text = f"{error}, so the real checker crashes on these ids. {MIXED_IDS_REMEDY}"
+        why.insert(0, reason(text))
+    worst = sorted(duplicated, key=len, reverse=True)[:MAX_DUPLICATES_LISTED]
     worst = in_order(worst, key=lambda group: group[0].value)
     entries = {
         "attempted-count": sum(op.type == "invoke" for op in generated),

@@ -18,13 +18,14 @@ Results = dict[Keyword, Any]
 
 VALID = Keyword("valid?")
 UNKNOWN = Keyword("unknown")
-VERDICTS = {True: "valid", False: "invalid", None: "unknown"}  # verdicts as words
+VERDICT_WORDS = {True: "valid", False: "invalid", None: "unknown"}
 
-MOST = 8  # kinds of reasons and of warnings that are kept
-ALIKE = 2  # of a kind, whose texts differ only in numbers
-ENTRY, ENTRIES = 100, 600  # characters of an entry of the results, and of all in a sentence
+MAX_KINDS_PER_SEVERITY = 8  # findings are of one kind if their texts differ only in numbers
+MAX_EXAMPLES_PER_KIND = 2
+MAX_ENTRY_CHARS = 100  # of an entry of the results, quoted in a sentence
+MAX_ALL_ENTRIES_CHARS = 600
 # Lists of faults in the results of a checker, and the names of these faults.
-ANOMALIES = {
+ANOMALY_BY_ENTRY = {
     "duplicated": "duplicated",  # unique-ids
     "errors": "errors",  # echo and the counters
     "failures": "nonlinearizable",  # lin-kv
@@ -58,9 +59,10 @@ class Verdict:
                 if finding.severity == severity:
                     kinds[re.sub(r"[\d.,-]+", "", finding.text)].append(finding)
             examples: list[Finding] = []
-            for kind in [*kinds.values()][:MOST]:  # a kind's last example counts those left out
-                *first, last = kind[:ALIKE]
-                examples += [*first, replace(last, count=last.count + len(kind[ALIKE:]))]
+            for kind in [*kinds.values()][:MAX_KINDS_PER_SEVERITY]:
+                *first, last = kind[:MAX_EXAMPLES_PER_KIND]
+                omitted = len(kind[MAX_EXAMPLES_PER_KIND:])
+                examples += [*first, replace(last, count=last.count + omitted)]
             if examples:
                 results[Keyword(name)] = [finding.text for finding in examples]
             selection += examples
@@ -79,12 +81,12 @@ class Verdict:
         """Returns the sorted names of the faults that the results list.
 
         Elle and the checker of kafka name them. For other checkers they are the names of the lists
-        in ANOMALIES that are not empty.
+        in ANOMALY_BY_ENTRY that are not empty.
         """
         for key in ("anomaly-types", "bad-error-types"):
             if types := get(self.results, key):
                 return sorted(type.name for type in types)
-        return [name for entry, name in ANOMALIES.items() if get(self.results, entry)]
+        return [name for entry, name in ANOMALY_BY_ENTRY.items() if get(self.results, entry)]
 
 
 def reason(text: str, *events: Op) -> Finding:
@@ -132,12 +134,14 @@ def invalid_parts(results: Results, path: str = "") -> Iterator[str]:
         for text in invalid_parts(item, f"{path} {str(key).removeprefix(':')}")
     ]
     entries = [
-        f"{key} {shorten(edn.dumps(item), ENTRY)}" for key, item in results.items() if key != VALID
+        f"{key} {shorten(edn.dumps(item), MAX_ENTRY_CHARS)}"
+        for key, item in results.items()
+        if key != VALID
     ]
     if inner or verdict is None:
         yield from inner
     else:
-        yield f"{path.strip() or 'results'}: {shorten(', '.join(entries), ENTRIES)}"
+        yield f"{path.strip() or 'results'}: {shorten(', '.join(entries), MAX_ALL_ENTRIES_CHARS)}"
 
 
 def mistyped(value: Any, written: Container[Any], *key: Any) -> str:

@@ -144,7 +144,7 @@ class Record:
         results = part(path.name, lambda: edn.loads(path.read_text("utf-8")), nothing)
         return cls(
             options, folder, part("history.edn", lambda: history.read(folder), []),
-            part(journal.NAME, lambda: journal.read(folder), Journal()), facts,
+            part(journal.FILE_NAME, lambda: journal.read(folder), Journal()), facts,
             results if isinstance(results, dict) else {}, faulty=faulty,
         )  # fmt: skip
 
@@ -159,7 +159,7 @@ class Record:
             form["live"] = [*form["live"].values()]
             texts[FACTS] = json.dumps(form, default=str)
             if self.journal:
-                texts[journal.NAME] = "".join(self.journal.to_jsonl())
+                texts[journal.FILE_NAME] = "".join(self.journal.to_jsonl())
         for name, text in texts.items():
             store.write(self.folder / name, text)
         self.write_results()
@@ -167,7 +167,7 @@ class Record:
     def write_results(self, findings: Sequence[Finding] = ()) -> None:
         """Writes results.edn: the findings, the results, and the command as a comment."""
         command = self.options.command or (program(), "test", *words(self.options))
-        comment = f"{store.COMMAND}{shlex.join(command)}".replace("\n", " ")
+        comment = f"{store.COMMAND_PREFIX}{shlex.join(command)}".replace("\n", " ")
         # The verdict stays the last entry: `serve` reads no more of a long file.
         forms = [finding.to_edn() for finding in findings]
         entry = {Keyword("findings"): forms} if forms else {}

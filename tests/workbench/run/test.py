@@ -88,7 +88,7 @@ class Run:
     async def _main(self) -> None:
         self.tasks = Tasks()
         loop = asyncio.get_running_loop()
-        for number in clock.SIGNALS:
+        for number in clock.STOP_SIGNALS:
             loop.add_signal_handler(number, self.tasks.fail, Interrupted(number.name))
         options, seed = self.options, self.options.seed
         latency = partial(draw_latency, options.latency, options.latency_dist)

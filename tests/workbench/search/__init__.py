@@ -128,7 +128,7 @@ class Search:
                 self._refuse(shared)
         if self.best:
             with suppress(OSError):  # a full disk costs no verdict
-                shutil.copytree(self.best.folder, self._test.folder / store.SMALL)
+                shutil.copytree(self.best.folder, self._test.folder / store.SMALL_RUN_FOLDER)
         self._aside.end()
         self._aside = None
         if self.best and not self._test.facts.end:
@@ -155,7 +155,7 @@ class Search:
             self._console.print("\n".join(["", *lines, ""]))
         if self.best:
             with suppress(OSError):
-                page.write(run.folder / store.SMALL)
+                page.write(run.folder / store.SMALL_RUN_FOLDER)
         return self.best
 
     def _is_worth_more(self, wanted: Failure | None, lines: list[str]) -> bool:

@@ -38,7 +38,8 @@ def of_small_run(run: SmallRun, folder: Path) -> str:
     """
     command = shlex.join([program(), "test", *options.words(run.options)])
     if len(command) >= LONG:
-        command = f"The command is in {folder.relative_to(Path.cwd()) / store.SMALL / page.NAME}."
+        report = folder.relative_to(Path.cwd()) / store.SMALL_RUN_FOLDER / page.FILE_NAME
+        command = f"The command is in {report}."
     if run.repeated is None:
         advice = f"To try it again:\n{command}"
     elif run.repeated == REPEATS:

@@ -14,7 +14,7 @@ from multiprocessing.context import ForkProcess
 from pathlib import Path
 from weakref import finalize
 
-from ..clock import SIGNALS
+from ..clock import STOP_SIGNALS
 from ..run.nodes.guard import Guard, guard, guards
 
 MEMORY = 1 << 30  # bytes that the tests beside another one may take together
@@ -54,7 +54,7 @@ def _begin(work: Callable[[Connection], object], pipe: Connection, nodes: Guard)
     guard().join()
     guard().leave()
     guards.append(nodes)
-    for number in (*SIGNALS, signal.SIGALRM):
+    for number in (*STOP_SIGNALS, signal.SIGALRM):
         signal.signal(number, signal.SIG_DFL)
     os.environ["PYTHONBREAKPOINT"] = "0"  # nobody can type here
     if hasattr(os, "SCHED_IDLE"):  # Linux

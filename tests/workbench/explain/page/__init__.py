@@ -18,7 +18,7 @@ from ...files import store
 from ...files.finding import Finding
 from ...files.history import shorten
 from ...judge.drawing import tag
-from ...judge.verdict import VERDICTS, get
+from ...judge.verdict import VERDICT_WORDS, get
 from ...run.arguments import amount, program
 from ...run.record import Record
 from .. import contradiction, explain
@@ -28,18 +28,19 @@ from ..listing.weights import heaviest, weighed
 from ..summary import table
 from . import charts
 from .charts import seconds
-from .diagram import CLIENTS, diagram
+from .diagram import CLIENTS_LANE, diagram
 from .window import LogLine, Window, natural
 
-NAME = "report.html"
-LONG = 4_000  # characters shown of a reason
-FIRST, REASONS = 3, 30  # reasons shown at once, and when the reader asks for more
-PICTURES = 10  # drawings shown; the others are linked
-FILES = 30  # linked of each folder
-MOST = 60  # messages drawn of a failure
-MOST_WEIGHED = 100_000  # a run with more messages is too long to choose those of its failure
-COLOURS = {"warning": "unknown", "note": "unfinished"}  # of findings that fail no test
-NAME_LENGTH = 99  # characters of a rule's name, whose page `make why` writes
+FILE_NAME = "report.html"
+MAX_REASON_CHARS = 4_000
+MAX_REASONS = 30
+MAX_UNFOLDED_REASONS = 3  # the others are under "More reasons"
+MAX_INLINE_DRAWINGS = 10  # the others are linked
+MAX_LINKS_PER_FOLDER = 30
+MAX_FAILURE_MESSAGES = 60  # in the diagram of a failure
+MAX_MESSAGES_WEIGHED = 100_000  # in a longer run, choosing the messages of a failure is too slow
+COLOUR_BY_SEVERITY = {"warning": "unknown", "note": "unfinished"}  # of findings that fail no test
+MAX_RULE_NAME_CHARS = 99  # in the file name of the page that `make why` writes
 STYLE = (Path(__file__).parent / "page.css").read_text("utf-8")
 
 
@@ -70,7 +71,7 @@ def draw(
     end: float | None = None,
 ) -> Path:  # fmt: skip
     """Writes the page of a run with these findings. Returns its path."""
-    path = record.folder / NAME
+    path = record.folder / FILE_NAME
     path.write_text(html(Window(record, findings, start, end)), "utf-8", "replace")
     return path
 
@@ -82,7 +83,7 @@ def html(window: Window) -> str:
     if small_run and why:
         reasons = (finding.text for finding in window.findings
                    if finding.severity in ("cause", "reason"))  # fmt: skip
-        headline = shorten(next(reasons, "it was valid"), LONG)
+        headline = shorten(next(reasons, "it was valid"), MAX_REASON_CHARS)
         why = tag("details", tag("summary", f"The whole run: {escape(headline)}") + why)
     traffic = "\n".join(_traffic(window))
     is_traffic_first = record.valid is False and not small_run
@@ -105,8 +106,8 @@ def document(title: str, body: str) -> str:
 
 
 def _verdict(record: Record, title: str) -> Iterator[str]:
-    word = VERDICTS[record.valid]
-    is_odd = record.valid and (record.folder / store.SMALL).exists()
+    word = VERDICT_WORDS[record.valid]
+    is_odd = record.valid and (record.folder / store.SMALL_RUN_FOLDER).exists()
     caveat = ", but a small run fails" if is_odd else ""
     badge = tag("b", word + caveat, class_="unknown" if caveat else word)
     yield tag("h1", f"{badge} {escape(title)}")
@@ -122,12 +123,12 @@ def _reasons(window: Window) -> Iterator[str]:
     remark_items = [_finding(window, finding) for finding in other_findings]
     remark_items += [tag("li", escape(f"{name} cannot be read: {why}"), class_="unknown")
                      for name, why in faulty_files if why]  # fmt: skip
-    reasons = [_finding(window, finding) for finding in main_findings[:REASONS]]
+    reasons = [_finding(window, finding) for finding in main_findings[:MAX_REASONS]]
     if reasons:
         colour = "invalid" if valid is False else "unknown"  # no green bar beside a remark
-        yield tag("ul", "".join(reasons[:FIRST]), class_=f"why {colour}")
-    if reasons[FIRST:]:
-        more = tag("ul", "".join(reasons[FIRST:]), class_=f"why {colour}")
+        yield tag("ul", "".join(reasons[:MAX_UNFOLDED_REASONS]), class_=f"why {colour}")
+    if reasons[MAX_UNFOLDED_REASONS:]:
+        more = tag("ul", "".join(reasons[MAX_UNFOLDED_REASONS:]), class_=f"why {colour}")
         yield tag("details", tag("summary", "More reasons") + more)
     if remark_items:
         yield tag("ul", "".join(remark_items), class_="why")
@@ -137,7 +138,7 @@ def _reasons(window: Window) -> Iterator[str]:
 
 def _small_run(record: Record) -> Iterator[str]:
     """Draws the small run that fails."""
-    folder = record.folder / store.SMALL
+    folder = record.folder / store.SMALL_RUN_FOLDER
     small_run = Record.read(folder) if folder.exists() else None
     if not small_run or small_run.faulty:  # another version may have written it
         return
@@ -158,14 +159,14 @@ def _failure(window: Window) -> str:
                for exchange, weight in zip(exchanges, weighed(record, exchanges), strict=True)
                for message in exchange.both}  # fmt: skip
     ids = sorted(weights)
-    if len(ids) > MOST:
-        places = heaviest([weights[id] for id in ids], MOST)
+    if len(ids) > MAX_FAILURE_MESSAGES:
+        places = heaviest([weights[id] for id in ids], MAX_FAILURE_MESSAGES)
         ids = [id for place, id in enumerate(ids) if place in places]
     messages = [record.journal[id] for id in ids]
     # The nodes are set up before the first message
     lines = [line for line in window.log_lines(messages) if line.time >= messages[0].sent]
     for line in of_network(record):
-        lines.append(LogLine(line.time, line.names[0] or CLIENTS, line.text))
+        lines.append(LogLine(line.time, line.names[0] or CLIENTS_LANE, line.text))
     return diagram(messages, lines, marked_ids, remarks(record, exchanges))
 
 
@@ -174,10 +175,13 @@ def _finding(window: Window, finding: Finding) -> str:
     messages = [window.named_messages[id] for id in finding.messages if id in window.named_messages]
     drawing = diagram(messages) if messages else ""
     text = f"Warning: {finding}" if finding.severity == "warning" else str(finding)
-    why = window.record.folder.resolve().parents[1] / "why" / f"{finding.topic[:NAME_LENGTH]}.html"
-    link = f" {tag('a', 'Why is there this rule?', href=f'../../why/{why.name}')}"
-    colour = COLOURS.get(finding.severity, "")
-    return tag("li", escape(shorten(text, LONG)) + link * why.is_file() + drawing, class_=colour)
+    store_folder = window.record.folder.resolve().parents[1]
+    rule_page = store_folder / "why" / f"{finding.topic[:MAX_RULE_NAME_CHARS]}.html"
+    content = escape(shorten(text, MAX_REASON_CHARS))
+    if rule_page.is_file():
+        content += " " + tag("a", "Why is there this rule?", href=f"../../why/{rule_page.name}")
+    colour = COLOUR_BY_SEVERITY.get(finding.severity, "")
+    return tag("li", content + drawing, class_=colour)
 
 
 def _figures(window: Window) -> Iterator[str]:
@@ -202,7 +206,7 @@ def _figures(window: Window) -> Iterator[str]:
         lines = [_row("th", head), *(_row("td", row) for row in rows)]
         yield tag("div", tag("table", "".join(lines)), class_="scroll")
         note = "Latencies are those of ok operations, in ms."
-        if len(window.operations) > 2 * charts.MOST:
+        if len(window.operations) > 2 * charts.SAMPLE_SIZE:
             note += " Of each type of operations, a sample and the slowest ones are drawn."
         yield tag("p", note, class_="note")
 
@@ -225,7 +229,8 @@ def _overview(window: Window) -> Iterator[str]:
 
 def _traffic(window: Window) -> Iterator[str]:
     record = window.record
-    if window.is_whole and contradiction.indices(record) and len(record.messages) <= MOST_WEIGHED:
+    can_weigh = len(record.messages) <= MAX_MESSAGES_WEIGHED
+    if window.is_whole and contradiction.indices(record) and can_weigh:
         yield tag("h2", "The messages that have most to do with the first reason")
         yield _failure(window)
     elif times := [message.sent for message in window.drawn_messages]:
@@ -243,16 +248,16 @@ def _processes(window: Window) -> Iterator[str]:
 def _files(folder: Path) -> Iterator[str]:
     if pictures := store.drawings(folder):
         yield tag("h2", "Drawings of the checker", id="drawings")
-    for path in pictures[:PICTURES]:
+    for path in pictures[:MAX_INLINE_DRAWINGS]:
         image = tag("a", f'<img src="{quote(str(path))}" alt="">', href=quote(str(path)))
         yield tag("h3", escape(str(path))) + tag("div", image, class_="scroll end")
     yield tag("h2", "Files")
-    entries = sorted(path for path in folder.iterdir() if path.name != NAME)
+    entries = sorted(path for path in folder.iterdir() if path.name != FILE_NAME)
     yield tag("p", " ".join(_link(folder, path) for path in entries if path.is_file()))
     for entry in entries:
         if entry.is_dir():
             names = [str(path) for path in entry.rglob("*") if path.is_file()]
-            paths = [entry, *map(Path, sorted(names, key=natural)[:FILES])]
+            paths = [entry, *map(Path, sorted(names, key=natural)[:MAX_LINKS_PER_FOLDER])]
             yield tag("p", " ".join(_link(folder, path) for path in paths))
 
 

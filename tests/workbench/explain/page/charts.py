@@ -14,17 +14,17 @@ from html import escape
 
 from ...clock import MILLISECOND, SECOND, milliseconds
 from ...files import edn
-from ...files.history import OUTCOMES, Operation, shorten
+from ...files.history import OUTCOME_WORDS, Operation, shorten
 from ...judge.drawing import hint, tag
 from .window import Fault, Window
 
-MOST = 500  # operations of a type in its sample, and among its slowest ones
-SPANS = 1_000  # spans of roles that are drawn
-BINS = 100  # bars in the chart of the rate
-ROWS = 60  # processes shown at a time
-TEXT = 160  # characters of a value in a tooltip
-FLOOR = 0.01  # least latency drawn, in ms
-WIDE = 7  # percent of the width that a bar's text needs
+SAMPLE_SIZE = 500  # operations of a type in its sample, and among its slowest ones
+MAX_ROLE_SPANS = 1_000
+RATE_BINS = 100
+MAX_PROCESS_ROWS = 60
+MAX_TOOLTIP_CHARS = 160  # of each value
+MIN_LATENCY_MS = 0.01  # bottom of the logarithmic axis
+MIN_LABELLED_BAR_PERCENT = 7  # of the chart's width
 
 
 def seconds(time: float) -> str:
@@ -60,7 +60,7 @@ class Chart:
         x, width = self.x(start), max(round(self.x(end) - self.x(start), 2), 0.15)
         place = {"x": f"{x}%", "y": top, "width": f"{width}%", "height": height}
         self.parts.append(tag("rect", hint(tooltip), **place, class_=kind))
-        if label and width >= WIDE:
+        if label and width >= MIN_LABELLED_BAR_PERCENT:
             middle = f"{x + width / 2:.2f}%"
             text = tag("text", escape(label), x=middle, y=top + height / 2 + 4, class_="on")
             self.parts.append(text)
@@ -89,7 +89,7 @@ class Chart:
     def legend(self) -> str:
         """Returns the meanings of the colours that the chart has."""
         words = {"leader": "", "candidate": "", "follower": "", "paused": "", "down": ""}
-        words |= {"fault": "", **OUTCOMES, "named": "named in the verdict"}
+        words |= {"fault": "", **OUTCOME_WORDS, "named": "named in the verdict"}
         entries = [
             tag("span", tag("i", class_=kind) + (word or kind))
             for kind, word in words.items()
@@ -123,7 +123,7 @@ def _roles(chart: Chart, window: Window) -> None:
     nodes = dict.fromkeys(span.node for span in window.life)
     height = 24 if len(nodes) < 10 else 14
     tops = {node: chart.row(node, height) for node in nodes}
-    spans = nlargest(SPANS, window.life, key=lambda span: span.end - span.start)
+    spans = nlargest(MAX_ROLE_SPANS, window.life, key=lambda span: span.end - span.start)
     for node, start, end, (state, term, reason) in spans:
         tooltip = f"{node} from {seconds(start)} to {seconds(end)}: {state}"
         if reason:
@@ -134,27 +134,28 @@ def _roles(chart: Chart, window: Window) -> None:
 
 def _operations_to_draw(window: Window) -> Iterator[Operation]:
     """Yields the operations to draw. If a type has many: a sample, and the slowest ones."""
-    for type in OUTCOMES:
+    for type in OUTCOME_WORDS:
         ops = [op for op in window.operations if op.type == type]
-        if len(ops) > 2 * MOST:
-            yield from ops[:: len(ops) // MOST]
-            ops = nlargest(MOST, ops, key=lambda op: op.latency)
+        if len(ops) > 2 * SAMPLE_SIZE:
+            yield from ops[:: len(ops) // SAMPLE_SIZE]
+            ops = nlargest(SAMPLE_SIZE, ops, key=lambda op: op.latency)
         yield from ops
 
 
 def _latencies(chart: Chart, window: Window) -> None:
     """Draws a dot for an operation."""
     max_latency = max(op.latency for op in window.operations) / MILLISECOND
-    decades = max(2, math.ceil(math.log10(max(max_latency, FLOOR) / FLOOR)))
+    decades = max(2, math.ceil(math.log10(max(max_latency, MIN_LATENCY_MS) / MIN_LATENCY_MS)))
     chart.row("latency", 20)
     top = chart.row("", 140)
 
     def y(latency: float) -> float:
-        part = math.log10(max(latency / MILLISECOND, FLOOR) / FLOOR) / decades
+        part = math.log10(max(latency / MILLISECOND, MIN_LATENCY_MS) / MIN_LATENCY_MS) / decades
         return round(top + 132 - 126 * part, 1)
 
     for decade in range(decades + 1):
-        chart.line(y(FLOOR * 10**decade * MILLISECOND), f"{FLOOR * 10**decade:g} ms")
+        latency_ms = MIN_LATENCY_MS * 10**decade
+        chart.line(y(latency_ms * MILLISECOND), f"{latency_ms:g} ms")
     for op in _operations_to_draw(window):
         place = {"cx": f"{chart.x(op.start)}%", "cy": y(op.latency), "r": 2.2}
         chart.kinds.setdefault(op.type)
@@ -164,16 +165,16 @@ def _latencies(chart: Chart, window: Window) -> None:
 def _rate(chart: Chart, ops: Iterable[Operation]) -> None:
     """Draws how many operations ended in each part of the time."""
     chart.row("rate", 20)
-    top, width = chart.row("", 70), (chart.end - chart.start) / BINS
+    top, width = chart.row("", 70), (chart.end - chart.start) / RATE_BINS
     bins: dict[int, Counter[str]] = defaultdict(Counter)
     for op in ops:
         if op.end <= chart.end:
-            bins[min(BINS - 1, int((op.end - chart.start) / width))][op.type] += 1
+            bins[min(RATE_BINS - 1, int((op.end - chart.start) / width))][op.type] += 1
     peak = max((counts.total() for counts in bins.values()), default=1)
     chart.line(top + 12, f"{peak * SECOND / width:,.0f}/s")
     for place, counts in sorted(bins.items()):
         start, y = chart.start + width * place, top + 68.0
-        for kind, word in OUTCOMES.items():
+        for kind, word in OUTCOME_WORDS.items():
             if counts[kind]:
                 height = 56 * counts[kind] / peak
                 y -= height
@@ -188,19 +189,20 @@ def processes(window: Window) -> Chart:
     rows = _rows(window.operations)
     row_of = {process: row for row, members in enumerate(rows) for process in members}
     height = 14
-    for members in rows[:ROWS]:
+    for members in rows[:MAX_PROCESS_ROWS]:
         names = ", ".join(map(str, members))
         chart.row(shorten(names, 9), height, f"process {names}")
     named_indices = {op.start_index for op in window.named_operations}
     for op in [*_operations_to_draw(window), *window.named_operations]:
-        if (row := row_of[op.process]) < ROWS:
+        if (row := row_of[op.process]) < MAX_PROCESS_ROWS:
             kind = op.type
             if op.start_index in named_indices:
                 chart.kinds.setdefault("named")
                 kind += " named"
             chart.bar(row * height + 2, height - 4, op.start, op.end, kind, _tooltip(op))
-    if len(rows) > ROWS:
-        chart.row(f"+ {len(rows) - ROWS:,}", height, f"and {len(rows) - ROWS:,} more processes")
+    if len(rows) > MAX_PROCESS_ROWS:
+        hidden_rows = len(rows) - MAX_PROCESS_ROWS
+        chart.row(f"+ {hidden_rows:,}", height, f"and {hidden_rows:,} more processes")
     return chart
 
 
@@ -222,8 +224,9 @@ def _rows(ops: Iterable[Operation]) -> list[list[int | str]]:
 
 def _tooltip(op: Operation) -> str:
     """Describes an operation in a few lines."""
-    error = "" if op.error is None else f", {shorten(edn.dumps(op.error), TEXT)}"
+    error = "" if op.error is None else f", {shorten(edn.dumps(op.error), MAX_TOOLTIP_CHARS)}"
     return (
-        f"process {op.process}: {shorten(str(op), TEXT)}\n{OUTCOMES[op.type]} after "
-        f"{milliseconds(op.latency)} ms{error}\nat {seconds(op.start)}, event {op.start_index}"
+        f"process {op.process}: {shorten(str(op), MAX_TOOLTIP_CHARS)}\n"
+        f"{OUTCOME_WORDS[op.type]} after {milliseconds(op.latency)} ms{error}\n"
+        f"at {seconds(op.start)}, event {op.start_index}"
     )

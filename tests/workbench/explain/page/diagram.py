@@ -21,16 +21,16 @@ from ...judge.drawing import hint, tag
 from ..listing import MARK
 from ..listing.wording import IDS
 from .charts import seconds
-from .window import SAME, LogLine, natural
+from .window import LOG_RESOLUTION_NS, LogLine, natural
 
-ROW, HEAD = 20, 26  # heights in pixels
-ABOVE = 6  # pixels from a line up to its label, whose background must not cover the line
-LANE = 38  # least width of a column, in pixels
-BODY = 40  # characters of a body beside its line
-CLIENTS = "clients"  # the column that they share
-LOG_LINE = 60  # characters of a line that a node wrote
-CHARACTERS = 170  # characters that fit in the width of the drawing
-DATE = re.compile(r"^\d{4}[-/]\d\d[-/]\d\d[T ][\d:.,]+Z?\s*")  # before a line of a log
+ROW_HEIGHT, HEADER_HEIGHT = 20, 26  # pixels
+LABEL_OFFSET = 6  # pixels above a line, so that the label's background does not cover the line
+MIN_LANE_WIDTH = 38  # pixels
+MAX_BODY_CHARS = 40
+CLIENTS_LANE = "clients"  # all clients share one column
+MAX_LOG_LINE_CHARS = 60
+DIAGRAM_WIDTH_CHARS = 170
+DATE_PREFIX = re.compile(r"^\d{4}[-/]\d\d[-/]\d\d[T ][\d:.,]+Z?\s*")
 MARKERS = (
     '<marker id="tip" markerUnits="userSpaceOnUse" markerWidth="10" markerHeight="10" refX="7" '
     'refY="4" orient="auto">'
@@ -41,7 +41,7 @@ MARKERS = (
 
 
 def lane(name: str) -> str:
-    return CLIENTS if re.fullmatch(r"c\d+", name) else name
+    return CLIENTS_LANE if re.fullmatch(r"c\d+", name) else name
 
 
 def diagram(
@@ -51,11 +51,11 @@ def diagram(
     """Draws these messages, and what nodes wrote. Some may be marked or have remarks, by id."""
     names = {lane(name) for message in messages for name in (message.src, message.dest)}
     names |= {line.node for line in log_lines}
-    order = sorted(names, key=lambda name: (name != CLIENTS, natural(name)))
+    order = sorted(names, key=lambda name: (name != CLIENTS_LANE, natural(name)))
     columns = {name: (place + 0.5) * 100 / len(order) for place, name in enumerate(order)}
     places = [_place(line, number, messages) for number, line in enumerate(log_lines, 2)]
     rows = _rows(messages, places)
-    height = HEAD + ROW * (1 + max(rows.values(), default=0))
+    height = HEADER_HEIGHT + ROW_HEIGHT * (1 + max(rows.values(), default=0))
     parts = [MARKERS]
     for name, x in columns.items():
         place = f"{x:.2f}%"
@@ -65,23 +65,24 @@ def diagram(
     for (time, *_), row in rows.items():
         if (text := f"{time / 1e9:.4f}") != last_text and row > last_row:
             last_text, last_row = text, row
-            parts.append(tag("text", text, x=-8, y=HEAD + ROW * row + 12, text_anchor="end",
+            parts.append(tag("text", text, x=-8, y=_row_y(row) + 4, text_anchor="end",
                              class_="time"))  # fmt: skip
     labels, labelled_ys = [], {-1}
     for message in messages:
         x1, x2 = columns[lane(message.src)], columns[lane(message.dest)]
-        y1 = HEAD + ROW * rows[message.sent, message.id, 0] + 8
+        y1 = _row_y(rows[message.sent, message.id, 0])
         tooltip, colour = hint(_tooltip(message)), " marked" * (message.id in marked_ids)
         for time in message.received:
-            y2 = HEAD + ROW * rows[time, message.id, 1] + 8
+            y2 = _row_y(rows[time, message.id, 1])
             parts.append(_line(x1, y1, x2, y2, f"arrow{colour}", "tip", tooltip))
         if not message.received:
             gap = 30 / len(order)  # it ends before its receiver's column, and beside any other
             x = x2 - gap if x1 < x2 else x2 + gap
-            parts.append(_line(x1, y1, x, y1 + ROW / 2, f"arrow lost{colour}", "lost", tooltip))
+            y = y1 + ROW_HEIGHT / 2
+            parts.append(_line(x1, y1, x, y, f"arrow lost{colour}", "lost", tooltip))
             side, anchor = (9, "start") if x1 < x2 else (-9, "end")
             labels.append(tag(
-                "text", escape(message.lost), x=f"{x:.2f}%", dx=side, y=y1 + ROW / 2 + 4,
+                "text", escape(message.lost), x=f"{x:.2f}%", dx=side, y=y + 4,
                 text_anchor=anchor, class_="label wide",
             ))  # fmt: skip
         if y1 not in labelled_ys:  # a row may have the same message to others
@@ -90,29 +91,34 @@ def diagram(
             labels.append(_label(message, x1, x2, y1, tooltip, mark, remark))
             labelled_ys.add(y1)
     for line, event in zip(log_lines, places, strict=True):
-        text = line.text.removeprefix(node_log.MARK).removeprefix(line.node).lstrip(": ")
-        text = DATE.sub("", text)
+        text = line.text.removeprefix(node_log.MARK_PREFIX).removeprefix(line.node).lstrip(": ")
+        text = DATE_PREFIX.sub("", text)
         tooltip = hint(f"{line.node} at {seconds(line.time)}\n{line.text}")
         x = columns[line.node]
         labels.append(tag(
-            "text", escape(shorten(text, LOG_LINE)) + tooltip, x=f"{x:.2f}%",
-            y=HEAD + ROW * rows[event] + 8 - ABOVE, text_anchor="end" if x > 75 else "middle",
-            class_="said mark" if line.text.startswith(node_log.MARK) else "said",
+            "text", escape(shorten(text, MAX_LOG_LINE_CHARS)) + tooltip, x=f"{x:.2f}%",
+            y=_row_y(rows[event]) - LABEL_OFFSET, text_anchor="end" if x > 75 else "middle",
+            class_="said mark" if line.text.startswith(node_log.MARK_PREFIX) else "said",
         ))  # fmt: skip
-    width = f"min-width: {LANE * len(order)}px"
+    width = f"min-width: {MIN_LANE_WIDTH * len(order)}px"
     drawing = tag("svg", "\n".join(parts + labels), height=height + 6, style=width)
     return tag("div", drawing, class_="chart scroll")
 
 
+def _row_y(row: int) -> int:
+    return HEADER_HEIGHT + ROW_HEIGHT * row + 8
+
+
+# Sort key of a row: time, message id, and kind (0: sending, 1: receipt, from 2: a log line).
 Event = tuple[int, float, int]
 
 
 def _place(line: LogLine, number: int, messages: Sequence[Sent]) -> Event:
     """Returns the place of a line among the events: before what its node sent at the same time."""
     for message in messages:
-        if message.src == line.node and abs(message.sent - line.time) <= SAME:
+        if message.src == line.node and abs(message.sent - line.time) <= LOG_RESOLUTION_NS:
             return message.sent, message.id - 0.5, number
-    return line.time + SAME, math.inf, number
+    return line.time + LOG_RESOLUTION_NS, math.inf, number
 
 
 def _rows(messages: Sequence[Sent], places: Sequence[Event]) -> dict[Event, int]:
@@ -154,17 +160,18 @@ def _label(
 ) -> str:
     """Writes the type and the beginning of the body beside the sender, towards the receiver."""
     ends = message.src, message.dest
-    client_names = "".join(f"{name} " for name in ends if lane(name) == CLIENTS)
+    client_names = "".join(f"{name} " for name in ends if lane(name) == CLIENTS_LANE)
     name = mark + client_names + message.type
     is_rightward = x1 < x2
-    if not is_rightward and len(name) > x1 * CHARACTERS / 100:  # the time stands there
+    if not is_rightward and len(name) > x1 * DIAGRAM_WIDTH_CHARS / 100:  # the time stands there
         x1, is_rightward = x2, True
-    room = min(BODY, int((100 - x1 if is_rightward else x1) * CHARACTERS / 100) - len(name))
+    free_percent = 100 - x1 if is_rightward else x1
+    room = min(MAX_BODY_CHARS, int(free_percent * DIAGRAM_WIDTH_CHARS / 100) - len(name))
     content = _content(message)
     if len(content) > room:
         content = f"{content[: room - 1]}…" if room > 8 else ""
     text = escape(name) + tag("tspan", f" {escape(content)}", class_="wide") + remark + tooltip
-    place = {"x": f"{x1:.2f}%", "dx": 8 if is_rightward else -8, "y": y - ABOVE}
+    place = {"x": f"{x1:.2f}%", "dx": 8 if is_rightward else -8, "y": y - LABEL_OFFSET}
     anchor = "start" if is_rightward else "end"
     return tag("text", text, **place, text_anchor=anchor, class_="label")
 

@@ -16,17 +16,20 @@ from ...files.history import Op, Operation, clients, operations
 from ...files.journal import Sent
 from ...run.record import Record
 
-DRAWN, BEFORE = 60, 15  # messages drawn, and those of them before the event that a reason names
-EXPLAINED = 8  # findings whose messages are drawn
-DETAIL = 300  # messages drawn of a stretch of time that the user chose
-SAME = 1000  # ns; the times of a simulated node's lines are rounded to this
-LINES = 50  # lines of the nodes' logs drawn between the messages
+MAX_MESSAGES_DRAWN = 60
+MESSAGES_BEFORE_EVENT = 15  # drawn before the event that a reason names
+MAX_FINDINGS_DRAWN = 8  # findings that get a diagram of their messages
+MAX_ZOOMED_MESSAGES = 300  # drawn if the user chose a stretch of time
+LOG_RESOLUTION_NS = 1000  # the times in a simulated node's log are rounded to this
+MAX_LOG_LINES = 50  # drawn between the messages
 # Other names that nemeses give to the ends of a fault, besides start-X and stop-X.
-BEGINS, ENDS = {"kill": "kill", "pause": "pause"}, {"start": "kill", "resume": "pause"}
+FAULT_STARTED_BY = {"kill": "kill", "pause": "pause"}
+FAULT_ENDED_BY = {"start": "kill", "resume": "pause"}
 # The first start, lines that repeat a message, as those of Maelstrom's libraries, and what stands
 # below an error. Only the first brace counts: to search from each of thousands takes minutes.
-SKIPPED = re.compile(r': start 1$|^[^{]*\{.*"dest":.*\}|\b(Received|Sending|Sent):? \{|'
-                     r"^\s|^\W+$|^goroutine \d|^created by |\((0x[\da-f, x]*|\.\.\.)\)$")
+SKIPPED_LOG_LINE = re.compile(r': start 1$|^[^{]*\{.*"dest":.*\}|\b(Received|Sending|Sent):? \{|'
+                              r"^\s|^\W+$|^goroutine \d|^created by |"
+                              r"\((0x[\da-f, x]*|\.\.\.)\)$")
 
 
 class LogLine(NamedTuple):
@@ -71,7 +74,8 @@ class Window:
             if any(span.state.name != life.SILENT for span in spans):
                 self.life += self._within(spans)
         self.drawn_messages = self._messages_to_draw()
-        ids = {id for finding in findings[:EXPLAINED] for id in finding.messages[:DRAWN]}
+        ids = {id for finding in findings[:MAX_FINDINGS_DRAWN]
+               for id in finding.messages[:MAX_MESSAGES_DRAWN]}  # fmt: skip
         self.named_messages = {id: record.journal[id] for id in ids & record.journal.keys()}
 
     def _within(self, spans: Iterable[Any]) -> list[Any]:
@@ -97,21 +101,21 @@ class Window:
     def _messages_to_draw(self) -> Sequence[Sent]:
         """Returns the messages around the first reason, or the first ones; all if they are few.
 
-        If the user chose a stretch of time, it returns the first DETAIL messages in it.
+        If the user chose a stretch of time, returns the first messages of that stretch.
         """
         messages = self.record.messages
         if not self.is_whole:
             stretch = [message for message in messages if self.start <= message.sent <= self.end]
-            return stretch[:DETAIL]
-        if len(messages) <= DRAWN:
+            return stretch[:MAX_ZOOMED_MESSAGES]
+        if len(messages) <= MAX_MESSAGES_DRAWN:
             return messages
         moment = self.moment or min((op.start for op in self.operations), default=0)
         place = bisect_left(messages, moment, key=lambda message: message.sent)
-        first = max(0, place - BEFORE) if self.moment else place
-        return messages[first : first + DRAWN]
+        first = max(0, place - MESSAGES_BEFORE_EVENT) if self.moment else place
+        return messages[first : first + MAX_MESSAGES_DRAWN]
 
     def log_lines(self, messages: Sequence[Sent]) -> list[LogLine]:
-        """Returns the first LINES lines that nodes wrote during these messages of the run.
+        """Returns the first MAX_LOG_LINES lines that nodes wrote during these messages of the run.
 
         Lines before the first message of the run and after the last one count, too. Lines that only
         repeat a message are left out, and so is the first start.
@@ -121,13 +125,15 @@ class Window:
         first, last = self.record.messages[0], self.record.messages[-1]
         start = -math.inf if messages[0] is first else messages[0].sent
         last_time = max(max(message.received, default=message.sent) for message in messages)
-        end = math.inf if messages[-1] is last else last_time + SAME
+        end = math.inf if messages[-1] is last else last_time + LOG_RESOLUTION_NS
         log_lines: list[LogLine] = []
         for log in sorted(self.logs):
             lines = (LogLine(round(time * SECOND), log.stem, text)
-                     for time, text in node_log.read(log) if not SKIPPED.search(text))  # fmt: skip
-            log_lines += islice((line for line in lines if start <= line.time <= end), LINES)
-        return sorted(log_lines, key=lambda line: line.time)[:LINES]
+                     for time, text in node_log.read(log)
+                     if not SKIPPED_LOG_LINE.search(text))  # fmt: skip
+            lines = (line for line in lines if start <= line.time <= end)
+            log_lines += islice(lines, MAX_LOG_LINES)
+        return sorted(log_lines, key=lambda line: line.time)[:MAX_LOG_LINES]
 
 
 def natural(name: str) -> tuple[int, str]:
@@ -142,9 +148,9 @@ def faults(events: Iterable[Op], until: int) -> Iterator[Fault]:
         if op.process != "nemesis":
             continue
         verb, _, name = op.f.partition("-")
-        if name := BEGINS.get(op.f) or (name if verb == "start" else ""):
+        if name := FAULT_STARTED_BY.get(op.f) or (name if verb == "start" else ""):
             open_faults[name] = open_faults.get(name, (op.time, None))[0], op.value
-        elif (name := ENDS.get(op.f) or op.f.partition("-")[2]) in open_faults:
+        elif (name := FAULT_ENDED_BY.get(op.f) or op.f.partition("-")[2]) in open_faults:
             start, value = open_faults.pop(name)
             yield Fault(start, op.time, name, edn.dumps(value))
     for name, (start, value) in open_faults.items():

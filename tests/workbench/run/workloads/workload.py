@@ -13,7 +13,7 @@ from typing import Any, ClassVar, NamedTuple
 from ...files.edn import Keyword
 from ...files.history import Op
 from ...files.journal import Body
-from ...judge.register import BUDGET, Assumptions
+from ...judge.register import DEFAULT_BUDGET, Assumptions
 from ...judge.verdict import Verdict
 from ..client import Client, Malformed
 
@@ -36,7 +36,7 @@ class Settings:
     max_writes_per_key: int = 16  # after so many writes another key takes the key's place
     consistency_models: tuple[str, ...] = ("strict-serializable",)
     recovery: float = 10.0  # seconds without operations before the last ones
-    budget: int = BUDGET  # configurations that the check of lin-kv visits for each key
+    budget: int = DEFAULT_BUDGET  # configurations that the check of lin-kv visits for each key
     # Facts about the registers of lin-kv.
     assumptions: Assumptions = field(default_factory=Assumptions)
 
