@@ -25,7 +25,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import NamedTuple
 
-from workbench.clock import Interrupted, dice, interruptible
+from workbench.clock import Interrupted, interruptible, seeded_rng
 from workbench.explain.contradiction import sentence
 from workbench.explain.failures import failures_in_logs
 from workbench.files.history import clients
@@ -85,7 +85,7 @@ def shape(seed: int) -> str:
 
 def words(seed: int, binary: str) -> list[str]:
     """Returns the arguments of `./maelstrom test` that run this seed."""
-    rng, path = dice(seed, "shape"), Path(binary)
+    rng, path = seeded_rng(seed, "shape"), Path(binary)
     has_constants = path.is_file() and "\nLOG_SIZE = " in path.read_text(errors="replace")
     argv = ["--bin", binary, "--seed", str(seed)]
     for word in f"{ALWAYS} {SMALL if has_constants else ''} {SHAPES[shape(seed)]}".split():

@@ -99,7 +99,7 @@ def is_legal(order: Iterable[Rule]) -> bool:
         if (end is not None and end < latest_start) or not rule.allows(state):
             return False
         latest_start = max(latest_start, rule.operation.start_index)
-        state = state if rule.makes is None else rule.makes
+        state = state if rule.next_state is None else rule.next_state
     return True
 
 

@@ -72,8 +72,8 @@ def run(options: Options) -> int:
     for text in conclusion(record, findings):
         console.print(text)
     has_page = (record.history or not verdict.valid) and store.wants_report()
-    best = search.after()
-    is_valid = verdict.valid and not (best and options.strict)
+    small_run = search.after()
+    is_valid = verdict.valid and not (small_run and options.strict)
     status, colour, last_line = LAST_LINES[is_valid]
     if crash := record.facts.crash:
         status, colour = CRASHED, RED
@@ -82,13 +82,13 @@ def run(options: Options) -> int:
         last_line = "The test was cut short."
     here = f"The results are in {record.folder.relative_to(Path.cwd())}"
     console.print(f"{here}{'; open its report.html in a browser' if has_page else ''}.\n\n")
-    if best:
+    if small_run:
         test = "This test was valid, but a small one" if verdict.valid else "A small test"
         console.print(f"{test} failed, as shown above.", YELLOW)
     console.print(last_line, colour)
     console.flush()
     if options.quiet:
-        Console().print(brief(verdict, findings, best))
+        Console().print(one_line_verdict(verdict, findings, small_run))
     if disk_error:
         raise disk_error
     record.write_results(findings)
@@ -99,20 +99,24 @@ def run(options: Options) -> int:
     return status
 
 
-def brief(verdict: Verdict, findings: Sequence[Finding], best: SmallRun | None) -> str:
+def one_line_verdict(
+    verdict: Verdict, findings: Sequence[Finding], small_run: SmallRun | None
+) -> str:
     """Returns the verdict and the first reason for it, in one line."""
-    word = VERDICT_WORDS[verdict.valid] + ", but a small test failed" * bool(verdict.valid and best)
+    word = VERDICT_WORDS[verdict.valid]
+    if verdict.valid and small_run:
+        word += ", but a small test failed"
     faults = [finding.text for finding in findings if finding.severity != "note"]
-    reasons = [best.why] if best else faults
-    if (verdict.valid and not best) or not reasons:
+    reasons = [small_run.why] if small_run else faults
+    if (verdict.valid and not small_run) or not reasons:
         return word
     return f"{word}: {shorten(' '.join(reasons[0].split()), MAX_QUIET_REASON_CHARS)}"
 
 
 def save(record: Record, texts: Mapping[str, str]) -> OSError | None:
-    """Writes a run and these texts before it is explained, so that an explanation cannot cost it.
+    """Writes a run and these texts. Runs first, so that a crash in `explain` loses no data.
 
-    Returns the error of a full disk, which is told after the verdict.
+    Returns any OSError, such as a full disk, for the caller to report after the verdict.
     """
     try:
         record.write()

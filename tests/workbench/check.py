@@ -30,7 +30,7 @@ from typing import Any
 
 from .files import edn, store
 from .files.edn import Keyword
-from .files.history import HistoryError, Op, Recorded, by_key, clients, histories, operations
+from .files.history import HistoryError, Op, Recording, by_key, clients, histories, operations
 from .judge.consistency import model_name
 from .judge.linearizable import first_values
 from .judge.register import CAS_MISMATCH, CAS_NO_EFFECT, DEFAULT_BUDGET, Assumptions
@@ -66,15 +66,15 @@ class CheckOptions:
     budget: int = DEFAULT_BUDGET  # configurations for each key of lin-kv
     models: tuple[str, ...] = ()  # consistency models; () for those of the run's command
 
-    def settings(self, recorded: Recorded) -> Settings:
+    def settings(self, recording: Recording) -> Settings:
         """Returns the settings for a history. A run's command names its consistency models.
 
         The clients behind Jepsen's undated logs of etcd fail a cas only for a mismatch. In other
         histories any cas that had no effect may have failed, as Knossos assumes
         (knossos.history/complete).
         """
-        usual_meaning = CAS_MISMATCH if recorded.is_undated_log else CAS_NO_EFFECT
-        models_text = store.option(recorded.path.parent, "--consistency-models")
+        usual_meaning = CAS_MISMATCH if recording.is_undated_log else CAS_NO_EFFECT
+        models_text = store.option(recording.path.parent, "--consistency-models")
         recorded_models = models(models_text) if models_text else Settings.consistency_models
         return Settings(
             consistency_models=self.models or recorded_models,
@@ -137,18 +137,18 @@ def judge_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[J
     results = _results(folder)
     interruption = get(results, "cut-short")
     cut_short = bool(interruption) and not get(interruption, "history-complete?")
-    for recorded in recordings:
+    for recording in recordings:
         try:
-            judgement = _judgement(recorded, name, options.settings(recorded), cut_short)
+            judgement = _judgement(recording, name, options.settings(recording), cut_short)
         except HistoryError as error:
-            judgement = Judgement(recorded.line, Verdict(None, {}, [reason(str(error))]))
+            judgement = Judgement(recording.line, Verdict(None, {}, [reason(str(error))]))
         if path.is_dir() and judgement.verdict.valid is not False:
             judgement = _with_results(results, judgement)
         yield judgement
 
 
-def _judgement(recorded: Recorded, name: str, settings: Settings, cut_short: bool) -> Judgement:
-    ops = recorded.ops()
+def _judgement(recording: Recording, name: str, settings: Settings, cut_short: bool) -> Judgement:
+    ops = recording.ops()
     if not name and DEFAULT not in (names := fitting(ops)):
         if not names:
             known_kinds = [op.f for op in clients(ops) if fitting([op])]
@@ -164,19 +164,21 @@ def _judgement(recorded: Recorded, name: str, settings: Settings, cut_short: boo
     if name not in WORKLOADS:
         raise HistoryError(f"there is no checker for the workload {name}")
     count = len(operations(clients(ops)))
-    summary = f"{count:,} operation{'s' * (count != 1)}"
+    summary = "1 operation" if count == 1 else f"{count:,} operations"
     verdict = judge_history(name, ops, settings, cut_short)
     notes = [
-        *_conditions(name, ops, settings, verdict.valid),
-        *_order(name, ops, settings, verdict.valid),
+        *_assumption_notes(name, ops, settings, verdict.valid),
+        *_time_order_notes(name, ops, settings, verdict.valid),
     ]
-    if verdict.valid and recorded.is_cut_off:
+    if verdict.valid and recording.is_cut_off:
         verdict = Verdict(None, {}, [reason("its last event is cut off, and was not judged")])
-    return Judgement(recorded.line, verdict, summary, notes)
+    return Judgement(recording.line, verdict, summary, notes)
 
 
-def _order(name: str, ops: list[Op], settings: Settings, valid: bool | None) -> Iterator[str]:
-    """Yields where the time goes back, if sorting the events by time would change the verdict.
+def _time_order_notes(
+    name: str, ops: list[Op], settings: Settings, valid: bool | None
+) -> Iterator[str]:
+    """Yields a note on a step back in time, if sorting by time would change the verdict.
 
     The order of a Jepsen history is right even where the times of two threads contradict it.
     """
@@ -191,7 +193,7 @@ def _order(name: str, ops: list[Op], settings: Settings, valid: bool | None) -> 
             yield f"the time goes back at event {index}: {verdict} if the events are sorted by time"
 
 
-def _conditions(
+def _assumption_notes(
     name: str, ops: list[Op], settings: Settings, valid: bool | None
 ) -> Iterator[str]:
     """Yields the other assumptions on registers that would change the verdict, as options."""
@@ -227,7 +229,7 @@ def _results(folder: Path) -> Any:
 
 
 def _with_results(results: Any, judgement: Judgement) -> Judgement:
-    """Lets the other parts of a run's results count: they judge what is not in its history."""
+    """Adds the verdicts of results.edn's other parts, which judge facts outside the history."""
     if not isinstance(results, dict):
         note = "results.edn cannot be read, so only the history was checked"
         return replace(judgement, notes=[*judgement.notes, note])

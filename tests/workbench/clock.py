@@ -58,12 +58,12 @@ def milliseconds(ns: float) -> str:
     return f"{number:.3g}" if number >= 1 else f"{number:.2f}"
 
 
-def dice(seed: int, name: str) -> random.Random:
+def seeded_rng(seed: int, name: str) -> random.Random:
     """Returns a random generator for one part of a run, independent of the other parts'."""
     return random.Random(f"{seed} {name}")
 
 
-def chance(*names: object) -> float:
+def hashed_random(*names: object) -> float:
     """Returns a random number from 0 to 1, always the same one for the same names.
 
     This keeps the draws for one message independent of all other messages.
@@ -73,7 +73,7 @@ def chance(*names: object) -> float:
 
 
 def now() -> float:
-    """The time on the clock of the run."""
+    """Returns the time on the run's clock, in seconds."""
     return asyncio.get_running_loop().time()
 
 
@@ -130,7 +130,7 @@ class Tasks:
 
 
 class Timer(partial[object]):
-    """A call that is due. An asyncio.Handle would take longer than all else in this loop."""
+    """A scheduled call. Replaces asyncio.Handle, which would be the slowest part of the loop."""
 
     is_cancelled = False
 
@@ -173,7 +173,7 @@ class VirtualTime(asyncio.AbstractEventLoop):
             while not task.done():
                 if not self._calls:
                     why = "the run stands still, because all wait for each other"
-                    self.call_exception_handler({"exception": Aborted(why)})  # they clean up
+                    self.call_exception_handler({"exception": Aborted(why)})  # lets tasks end
                 self.now, _, call = heappop(self._calls)
                 if not call.is_cancelled:
                     try:
@@ -218,7 +218,7 @@ class RealTime(asyncio.SelectorEventLoop):
 
     def __init__(self) -> None:
         self._origin = time.monotonic()
-        super().__init__(selectors.SelectSelector())  # others wait in whole milliseconds
+        super().__init__(selectors.SelectSelector())  # other selectors round waits to milliseconds
 
     def time(self) -> float:
         return time.monotonic() - self._origin

@@ -85,7 +85,7 @@ class Handler(SimpleHTTPRequestHandler):
         if path == Path(self.directory):
             return self._send(listing(path))
         if path.name == page.FILE_NAME and not path.exists():
-            with suppress(OSError):  # not a run: the answer is that there is no such file
+            with suppress(OSError):  # the folder is not a run's, so the answer is 404
                 page.write(path.parent)
         return super().send_head()
 
@@ -111,7 +111,8 @@ def server(folder: Path, port: int, host: str = LOOPBACK_ADDRESS) -> Server:
     try:
         return Server((host, port), handler)
     except OSError as error:
-        why = f"{error.strerror}; try another --port{' or --host' * (host != LOOPBACK_ADDRESS)}"
+        options = "--port" if host == LOOPBACK_ADDRESS else "--port or --host"
+        why = f"{error.strerror}; try another {options}"
         raise OSError(error.errno, why, f"{host}:{port}") from error
 
 

@@ -124,7 +124,7 @@ _LITERALS = {
 }  # fmt: skip
 _CLOSERS = {"{": "}", "#{": "}", "[": "]", "(": ")"}
 _DISCARD = object()  # stands for a `#_` until its form is read
-_unquoted = json.JSONDecoder(strict=False).decode  # the escapes are those of JSON
+_unquote = json.JSONDecoder(strict=False).decode  # the escapes are those of JSON
 
 
 def loads(text: str) -> Any:
@@ -150,7 +150,7 @@ def numbered(text: str) -> Iterator[tuple[int, Any]]:
             if kind == "atom":
                 form = _atom(word)
             elif kind == "string":
-                form = _unquoted(word) if "\\" in word else word[1:-1]
+                form = _unquote(word) if "\\" in word else word[1:-1]
             elif kind == "numbers":
                 form = [*map(int, word[1:-1].split())]
             elif kind == "open":
@@ -221,7 +221,7 @@ def _hashable(form: Any) -> Any:
 # Writing
 
 _COLLECTIONS = (dict, list, tuple)
-_quoted = json.JSONEncoder(ensure_ascii=False).encode
+_quote = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def dumps(value: Any, sort_keys: bool = False) -> str:
@@ -240,13 +240,15 @@ def dumps(value: Any, sort_keys: bool = False) -> str:
             return str([*value]).replace(",", "")
         return f"[{' '.join([dumps(item, sort_keys) for item in value])}]"
     if isinstance(value, str):
-        return _quoted(value)
+        return _quote(value)
     if isinstance(value, (Keyword, Symbol)):
         return str(value)
     if isinstance(value, float):
         if math.isfinite(value):
             return repr(value)
-        return "##NaN" if math.isnan(value) else "##Inf" if value > 0 else "##-Inf"
+        if math.isnan(value):
+            return "##NaN"
+        return "##Inf" if value > 0 else "##-Inf"
     if isinstance(value, (set, frozenset)):
         return f"#{{{' '.join(sorted(dumps(item, sort_keys) for item in value))}}}"
     if isinstance(value, dict):

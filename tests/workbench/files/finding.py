@@ -12,12 +12,12 @@ SEVERITIES = "cause", "reason", "warning", "note"  # in the order in which findi
 
 @dataclass(frozen=True)
 class Finding:
-    """A sentence on a run, a remedy, and the events that they are about."""
+    """A statement about a run, with a remedy and the events that show the problem."""
 
     text: str
     remedy: str = ""
-    # "cause" and "reason": of failures, and of the verdict. "warning": the real Maelstrom lets it
-    # pass. "note": all else.
+    # "cause": why operations failed. "reason": why the verdict is not valid. "warning": a fault
+    # that the real Maelstrom accepts. "note": anything else.
     severity: str = "cause"
     node: str = ""
     time: int | None = None  # ns
@@ -28,7 +28,7 @@ class Finding:
     missing: bool = False  # whether it reports a lack that later operations could still fill
 
     def to_edn(self) -> dict[Keyword, Any]:
-        """Returns the entries that say something, for results.edn."""
+        """Returns the fields that are not empty, for results.edn."""
         return keyed({name: value for name, value in vars(self).items() if value})
 
     def __str__(self) -> str:

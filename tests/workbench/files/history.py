@@ -68,8 +68,8 @@ class Operation:
     f: str
     value: Any  # the result of an ok read, otherwise the argument
     type: str  # "ok", "fail" or "info"
-    start: int
-    end: int  # when its client got an answer, or gave up
+    start: int  # ns
+    end: int  # ns; when the client got an answer, or gave up
     start_index: int
     end_index: int | None  # None for "info": it may still take effect
     error: Any = None
@@ -239,7 +239,7 @@ GZIP_MAGIC = b"\x1f\x8b"
 
 
 @dataclass(frozen=True, slots=True)
-class Recorded:
+class Recording:
     """The text of a history."""
 
     path: Path  # its file
@@ -276,7 +276,7 @@ class Recorded:
         )
 
 
-def histories(path: Path) -> list[Recorded]:
+def histories(path: Path) -> list[Recording]:
     """Reads the texts of all histories in a file or in the folder of a run.
 
     A file has several histories if each of its lines is a vector. The content tells the form. A
@@ -302,8 +302,8 @@ def histories(path: Path) -> list[Recorded]:
         if (bare := line.strip()) and not bare.startswith(";")
     ]
     if len(lines) > 1 and VECTOR_LINE.fullmatch(lines[0][1]):
-        return [Recorded(path, line, number) for number, line in lines]
-    return [Recorded(path, text)]
+        return [Recording(path, line, number) for number, line in lines]
+    return [Recording(path, text)]
 
 
 def read(path: Path) -> list[Op]:
@@ -353,13 +353,12 @@ def _normalise(ops: list[Op]) -> list[Op]:
     unit = SECOND if any(isinstance(op.time, float) for op in ops) else 1
     if unit == 1 and not any(isinstance(op.process, str) for op in ops):
         return ops
-    return [
-        replace(
-            op, time=int(op.time * unit),
-            process=op.process if op.process == "nemesis" or isinstance(op.process, int)
-            else names[op.process],
-        ) for op in ops
-    ]  # fmt: skip
+    normalised = []
+    for op in ops:
+        is_named_client = isinstance(op.process, str) and op.process != "nemesis"
+        process = names[op.process] if is_named_client else op.process
+        normalised.append(replace(op, time=int(op.time * unit), process=process))
+    return normalised
 
 
 def _with_keys(ops: list[Op]) -> list[Op]:
@@ -393,7 +392,7 @@ def _event(form: Any, index: int, invocations: dict[Any, Op]) -> Op:
     if not isinstance(form, dict):
         raise ValueError("it must be a map")
     if all(isinstance(key, str) for key in form):
-        form = _of_json(form)
+        form = _from_json(form)
 
     if any(span <= {key.name.lower() for key in form} for span in FOREIGN_TIME_FIELDS):
         raise ValueError(
@@ -444,7 +443,7 @@ def _event(form: Any, index: int, invocations: dict[Any, Op]) -> Op:
     return op
 
 
-def _of_json(form: dict[str, Any]) -> dict[Keyword, Any]:
+def _from_json(form: dict[str, Any]) -> dict[Keyword, Any]:
     """Makes keywords of the strings where Jepsen's histories have them.
 
     JSON made of EDN may keep a keyword's colon. It turns the keys in a poll's answer into strings,

@@ -7,8 +7,8 @@ with a JSON object on each line, in the order of sending:
      "type": "append_entries", "msg_id": 3, "in_reply_to": null, "body": {...}}
 
 Times are in ns, on the history's clock. A message that was lost, or in flight at the end, has no
-time of receipt. A duplicated message may have two. A lost message has what lost it: a fault, or
-"down" for a dead receiver. A long body is replaced by an excerpt, a string.
+time of receipt. A duplicated message may have two. The field "lost" names the fault that lost a
+message, or is "down" for a dead receiver. A long body is replaced by an excerpt, a string.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
 
 
 def shown(value: Any) -> str:
-    """Writes a message, or a part of one, for a sentence."""
+    """Returns a message, or a part of a message, as JSON short enough to quote."""
     return shorten(_encode(value), MAX_QUOTED_BODY_CHARS)
 
 
@@ -67,7 +67,7 @@ class Sent:
 
     @property
     def shown(self) -> str:
-        """The body for a sentence."""
+        """The body, short enough to quote."""
         return shorten(self.body, MAX_QUOTED_BODY_CHARS)
 
 
@@ -81,7 +81,7 @@ class Journal(dict[int, Sent]):
         super().__init__((message.id, message) for message in messages)
         self.count = len(self)  # of all messages that were sent
         self.traffic = Counter[tuple[str, str, str]]()  # of all events: by event, src and dest
-        self._half, self._room = MAX_MESSAGES_KEPT // 2, MAX_TOTAL_BODY_CHARS
+        self._half, self._free_chars = MAX_MESSAGES_KEPT // 2, MAX_TOTAL_BODY_CHARS
 
     def log(self, event: str, message: Message, time: int) -> None:
         """Records that a message is sent ("send"), received ("recv") or lost, as Network.watch."""
@@ -90,17 +90,17 @@ class Journal(dict[int, Sent]):
         if event == "send":
             body = message["body"]
             text = _encode(body)
-            is_whole = len(text) < self._room
+            is_whole = len(text) < self._free_chars
             text = text if is_whole else shorten(text, MAX_BODY_CHARS)
-            self._room -= len(text)
+            self._free_chars -= len(text)
             type = shorten(str(body.get("type")), MAX_TYPE_CHARS)
             self[id] = Sent(
                 id, message["src"], message["dest"], time, type, text, [],
                 body.get("msg_id"), body.get("in_reply_to"), is_whole=is_whole,
             )  # fmt: skip
             self.count = id + 1
-            if id >= 2 * self._half:  # the oldest of the last ones makes room
-                self._room += len(self.pop(id - self._half).body)
+            if id >= 2 * self._half:  # drop the oldest message of the journal's second half
+                self._free_chars += len(self.pop(id - self._half).body)
         elif (entry := self.get(id)) and event == "recv":
             entry.received.append(time)
         elif entry:

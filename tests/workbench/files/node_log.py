@@ -24,7 +24,7 @@ TIMED_LINE = re.compile(r" *(\d+\.\d+)  (.*)")
 
 
 class NodeLog:
-    """Writes a node's log, through all its lives."""
+    """Writes a node's log, across restarts of the node."""
 
     def __init__(self, folder: Path, node_id: str, decimals: int = 3) -> None:
         self._path = folder / f"{node_id}.log"
@@ -52,7 +52,7 @@ class NodeLog:
             raise Aborted(f"{self._node_id} {why}") from error
 
     def last_words(self) -> list[str]:
-        """Returns what the node printed in the last second before its last line."""
+        """Returns the lines that the node printed in the last second before its last line."""
         last = deque[tuple[float, str]]()
         for time, text in read(self._path):
             while last and (last[0][0] < time - 1 or text.startswith(MARK_PREFIX)):

@@ -41,7 +41,7 @@ def write(path: Path, text: str) -> None:
 
 
 def find(path: Path) -> Path:
-    """Returns a path in which the newest run stands for `latest`, if that link does not exist."""
+    """Replaces `latest` in a path by the newest run, if that link does not exist."""
     link = next((part for part in (path, *path.parents) if part.name == "latest"), None)
     if not link or link.exists():
         return path
@@ -55,10 +55,10 @@ def command(folder: Path) -> str:
 
     Returns "" if no command is found.
     """
-    line = _beginning(folder / "results.edn", 1)
+    line = _first_lines(folder / "results.edn", 1)
     if line.startswith(COMMAND_PREFIX):
         return line.removeprefix(COMMAND_PREFIX).strip()
-    match = re.search(r"Command line:\s*(\S.*)", _beginning(folder / LOG_FILE, 50))
+    match = re.search(r"Command line:\s*(\S.*)", _first_lines(folder / LOG_FILE, 50))
     return match[1] if match else ""
 
 
@@ -83,7 +83,7 @@ def option(folder: Path, *names: str) -> str:
 
 
 def start_time(name: str) -> str:
-    """Turns a run's name into its time for people. Returns any other name unchanged."""
+    """Formats a run's name as a readable time. Returns any other name unchanged."""
     return re.sub(r"^(....)(..)(..)T(..)(..)(..)[.]\d+Z$", r"\1-\2-\3 \4:\5:\6 UTC", name)
 
 
@@ -98,7 +98,7 @@ def wants_report() -> bool:
     return os.environ.get("MAELSTROM_REPORT") != "no"
 
 
-def _beginning(path: Path, lines: int) -> str:
+def _first_lines(path: Path, lines: int) -> str:
     """Returns a file's first lines; "" if it cannot be read."""
     try:
         with path.open(encoding="utf-8", errors="replace") as file:
@@ -116,7 +116,7 @@ def link(folder: Path) -> None:
 def _link(name: Path, folder: Path) -> None:
     """Links `name` to the folder, atomically: another run may do the same at the same time.
 
-    Where no link can be made, `find` does without.
+    If the file system has no links, does nothing: `find` then looks for the newest run.
     """
     new = name.with_name(f".{folder.name}-{name.name}")
     try:

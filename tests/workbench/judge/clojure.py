@@ -19,8 +19,10 @@ def compare(left: Any, right: Any) -> int:
 
     Null comes first. A shorter list comes before a longer one.
     """
-    if left is None or right is None:
-        return (left is not None) - (right is not None)
+    if left is None:
+        return 0 if right is None else -1
+    if right is None:
+        return 1
     if isinstance(left, list | tuple) and isinstance(right, list | tuple):
         if len(left) != len(right):
             return len(left) - len(right)
@@ -30,10 +32,12 @@ def compare(left: Any, right: Any) -> int:
     same_type = type(left) is type(right) and not isinstance(left, dict | set | frozenset)
     if not same_type and not (left_is_number and right_is_number):
         raise TypeError(f"{edn.dumps(left)[:60]} and {edn.dumps(right)[:60]} have no order")
-    return int(left > right) - int(left < right)
+    if left > right:
+        return 1
+    return -1 if left < right else 0
 
 
-def in_order(items: Iterable[T], key: Callable[[T], Any] = lambda item: item) -> list[T]:
+def clojure_sorted(items: Iterable[T], key: Callable[[T], Any] = lambda item: item) -> list[T]:
     """Sorts items by a value as Clojure does. Items without an order stay as they are."""
     members = list(items)
     by_value = cmp_to_key(compare)
@@ -47,7 +51,7 @@ def in_order(items: Iterable[T], key: Callable[[T], Any] = lambda item: item) ->
 # each level, the lowest ones first.
 
 
-def set_order(value: Any) -> tuple[int, ...]:
+def set_order_key(value: Any) -> tuple[int, ...]:
     """Returns a sort key that puts integers in the order in which Clojure iterates over a set.
 
     Values of other types are given no order.
@@ -57,11 +61,10 @@ def set_order(value: Any) -> tuple[int, ...]:
     return _slots(_hash(value))
 
 
-def in_list_order(lists: Collection[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
+def in_hash_set_order(lists: Collection[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
     """Sorts lists of integers as Elle's hash sets do, those of the library Bifurcan.
 
-    They go level by level of the tree. A member is as near to the root as it can be alone in its
-    slot.
+    The order is level by level. Each member is at the first level where no other shares its slot.
     """
     slots = {member: _slots(_list_hash(member)) for member in lists}
     sharing = Counter(path[:level] for path in slots.values() for level in TREE_LEVELS)

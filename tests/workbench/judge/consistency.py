@@ -5,7 +5,7 @@ experimental observations, 2020). A model forbids the anomalies of its own row i
 anomalies of the weaker models in that row. An anomaly thus rules out each model that forbids it,
 and each stronger model.
 
-    >>> sorted(forbidden(["read-uncommitted"]))
+    >>> sorted(forbidden_anomalies(["read-uncommitted"]))
     ['G0', 'PL-1-cycle-exists', 'cyclic-versions', 'duplicate-elements']
     >>> ruled_out({"lost-update"})[0]
     ['cursor-stability', 'update-atomic']
@@ -100,7 +100,7 @@ def model_name(name: str) -> str:
     return model
 
 
-def forbidden(models: Iterable[str]) -> frozenset[str]:
+def forbidden_anomalies(models: Iterable[str]) -> frozenset[str]:
     """Returns the anomalies that at least one of the models forbids."""
     return frozenset().union(*(FORBIDDEN_ANOMALIES[model_name(model)] for model in models))
 
@@ -110,7 +110,7 @@ def weaker_than(models: Iterable[str]) -> frozenset[str]:
     return frozenset().union(*(WEAKER_MODELS[model] for model in models))
 
 
-def impossible(anomalies: Iterable[str]) -> set[str]:
+def impossible_models(anomalies: Iterable[str]) -> set[str]:
     """Returns the models that forbid at least one of the anomalies."""
     types = set(anomalies)
     return {model for model, forbids in FORBIDDEN_ANOMALIES.items() if types & forbids}
@@ -118,6 +118,6 @@ def impossible(anomalies: Iterable[str]) -> set[str]:
 
 def ruled_out(anomalies: Iterable[str]) -> tuple[list[str], list[str]]:
     """Returns Elle's `:not` and `:also-not`: the weakest models ruled out, and all others."""
-    models = impossible(anomalies)
+    models = impossible_models(anomalies)
     weakest = {model for model in models if not models & WEAKER_MODELS[model]}
     return sorted(weakest), sorted(models - weakest)

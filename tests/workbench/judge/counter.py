@@ -4,10 +4,10 @@ A counter is eventually consistent, so the ok reads marked `:final? true` decide
 sum of all acknowledged adds, plus any subset of the adds with an unknown outcome (`:info`). Failed
 adds and adds without a completion count for nothing.
 
-Any other read may be old, but it cannot know the future: no read shows more than the sum of the
-positive adds that had begun before its end, or less than that of the negative ones. Maelstrom does
-not look at these reads. So one that does is a warning, and makes a history invalid only if there
-are no final reads. Maelstrom calls such a history valid; here it is otherwise unknown.
+Any other read may be stale, but has bounds: the sum of the positive adds that began before the read
+ended, and the sum of the negative ones. Maelstrom ignores these reads, so a read out of bounds is
+only a warning. A history without final reads is valid in Maelstrom. Here such a history is invalid
+if a read is out of bounds, and otherwise unknown.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any
 from ..files.history import HistoryError, Op, clients, paired, show, to_map
 from .verdict import Verdict, at, missing, reason, warning
 
-MAX_RANGES = 100_000  # of acceptable values; adds of very different sizes double their number
+MAX_RANGES = 100_000  # each add with an unknown outcome can double the acceptable ranges
 Range = tuple[int, int]  # the least and the greatest of consecutive acceptable values
 
 
@@ -29,7 +29,7 @@ def check(ops: Sequence[Op]) -> Verdict:
     possible = [_delta(op) for op in ops if (op.f, op.type) == ("add", "info")]
     reads = [op for op in ops if op.extra("final?") and op.type == "ok"]
     values = [op.value for op in reads]
-    acceptable = _acceptable(definite, possible)
+    acceptable = _acceptable_ranges(definite, possible)
     if acceptable is None:
         text = (
             f"The {len(possible)} adds with an unknown outcome allow more than {MAX_RANGES:,} "
@@ -53,7 +53,7 @@ def check(ops: Sequence[Op]) -> Verdict:
         missing(f"Process {op.process}'s final read {at(op)} found {show(op.value)}. {sums}.", op)
         for op in errors
     ]
-    impossible = [*_impossible(ops)]
+    impossible = [*_impossible_reads(ops)]
     if reads:
         return Verdict.of(not errors, entries, [*findings, *starmap(warning, impossible)])
     findings = [*starmap(reason, impossible)] or [
@@ -62,7 +62,7 @@ def check(ops: Sequence[Op]) -> Verdict:
     return Verdict.of(False if impossible else None, entries, findings)
 
 
-def _impossible(ops: Sequence[Op]) -> Iterator[tuple[str, Op]]:
+def _impossible_reads(ops: Sequence[Op]) -> Iterator[tuple[str, Op]]:
     """Yields a sentence for each read that no subset of the adds begun before its end explains."""
     events = clients(ops)
     failed = {invocation.index for op, invocation in paired(events) if op.type == "fail"}
@@ -89,7 +89,7 @@ def _delta(op: Op) -> int:
     return op.value
 
 
-def _acceptable(definite: int, possible: list[int]) -> list[Range] | None:
+def _acceptable_ranges(definite: int, possible: list[int]) -> list[Range] | None:
     """Returns the acceptable values as maximal ranges, in order; None if there are too many."""
     ranges = [(definite, definite)]
     for delta in possible:

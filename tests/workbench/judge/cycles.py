@@ -18,25 +18,25 @@ EDGE_NAMES = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "realt
 
 Node = TypeVar("Node", bound=Hashable)
 # Edges by their first and second vertex. An edge is a set of reasons: a sum of WW, WR, ...
-Out = dict[int, dict[int, int]]
+Adjacency = dict[int, dict[int, int]]
 
 
 class Access(NamedTuple):
-    """Why one transaction depends on another: both access a key."""
+    """The key and the versions that make one transaction depend on another."""
 
     key: Any
-    version: Any  # that the first transaction wrote or read
+    version: Any  # the version that the first transaction wrote or read
     after: Any = None  # the next version, which the second transaction wrote; None if it read
     unread: bool = False  # whether no read shows `after`
 
 
 class Graph:
-    """Which transaction comes before which, and why. A vertex is the index of a completion."""
+    """The dependency graph of transactions. A vertex is the index of a completion."""
 
     def __init__(self, pairs: Iterable[Pair], labels: Sequence[int]) -> None:
         self.pairs = {pair[0].index: pair for pair in pairs}
         self.labels = (*labels, PROCESS, REALTIME)  # an edge is named after its first reason here
-        self.out: Out = {vertex: {} for vertex in self.pairs}
+        self.out: Adjacency = {vertex: {} for vertex in self.pairs}
         self.why: dict[tuple[int, int, int], Access] = {}  # by vertices and reason
         self.empty = True
 
@@ -62,9 +62,11 @@ class Graph:
 def components(
     nodes: Iterable[Node], successors: Callable[[Node], Iterable[Node]]
 ) -> Iterator[list[Node]]:
-    """Yields the strongly connected components, each after those that it leads to: Tarjan's
-    algorithm, with a stack in place of recursion (R. Tarjan, Depth-first search and linear graph
-    algorithms, 1972)."""
+    """Yields the strongly connected components in reverse topological order.
+
+    This is Tarjan's algorithm, with a stack in place of recursion (R. Tarjan, Depth-first search
+    and linear graph algorithms, 1972).
+    """
     number: dict[Node, int] = {}
     low: dict[Node, int] = {}
     path: list[Node] = []  # visited nodes whose component is not complete
@@ -101,8 +103,8 @@ def components(
                     yield component
 
 
-def parts(out: Out) -> Iterator[Out]:
-    """Yields the strongly connected components of several vertices."""
+def cyclic_subgraphs(out: Adjacency) -> Iterator[Adjacency]:
+    """Yields the subgraph of each strongly connected component with more than one vertex."""
     for component in components(sorted(out), lambda vertex: out[vertex]):
         if len(component) > 1:
             members = set(component)
@@ -135,7 +137,7 @@ def allows_rw(model: str) -> bool:
     return model.endswith("snapshot-isolation")
 
 
-def cyclic_models(out: Out) -> Iterator[tuple[str, list[int]]]:
+def cyclic_models(out: Adjacency) -> Iterator[tuple[str, list[int]]]:
     """Yields each weakest model whose edges have a cycle, with a short cycle."""
     models: set[str] = set()
     for model in CYCLE_EDGES:
@@ -144,16 +146,16 @@ def cyclic_models(out: Out) -> Iterator[tuple[str, list[int]]]:
             models.add(model)
 
 
-def _cycle(out: Out, model: str) -> list[int]:
+def _cycle(out: Adjacency, model: str) -> list[int]:
     """Returns a short cycle of edges that rule out the model; [] if there is none."""
     mask, rw = CYCLE_EDGES[model], allows_rw(model)
 
-    # The second part of a position tells whether an rw edge may follow.
     def successors(position: tuple[int, bool]) -> Iterator[tuple[int, bool]]:
-        for after, reasons in out[position[0]].items():
+        vertex, may_take_rw = position
+        for after, reasons in out[vertex].items():
             if reasons & mask:
                 yield after, rw
-            if position[1] and reasons & RW:
+            if may_take_rw and reasons & RW:
                 yield after, False
 
     candidates = components([(vertex, False) for vertex in out], successors)
@@ -161,32 +163,34 @@ def _cycle(out: Out, model: str) -> list[int]:
     if not (component := min(cyclic, key=len, default=None)):
         return []
     start = min(component)
-    return [vertex for vertex, _ in _path(start, start, successors)]
+    return [vertex for vertex, _ in _shortest_path(start, start, successors)]
 
 
-def with_one_rw(out: Out) -> list[int]:
+def g_single_cycle(out: Adjacency) -> list[int]:
     """Returns a short cycle with exactly one rw edge; [] if there is none."""
     bits = {vertex: 1 << place for place, vertex in enumerate(out)}
-    for mask in (WW | WR, ~RW):  # better without edges of time
+    for mask in (WW | WR, ~RW):  # prefer a cycle without process and realtime edges
 
         def successors(vertex: int) -> list[int]:
             return [after for after, reasons in out[vertex].items() if reasons & mask]  # noqa: B023
 
-        leads: dict[int, int] = {}  # by vertex: the bits of all vertices that its edges lead to
+        reachable: dict[int, int] = {}  # by vertex: the bits of all vertices that its edges lead to
         for component in components(out, successors):
-            inner = sum(map(bits.__getitem__, component))
+            reached = sum(map(bits.__getitem__, component))
             for vertex in component:
                 for after in successors(vertex):
-                    inner |= leads.get(after, 0)
-            leads |= dict.fromkeys(component, inner)
-        for vertex, afters in out.items():
-            for after, reasons in afters.items():
-                if reasons & RW and leads[after] & bits[vertex]:
-                    return [vertex, *_path(after, vertex, successors)]
+                    reached |= reachable.get(after, 0)
+            reachable |= dict.fromkeys(component, reached)
+        for vertex, edges in out.items():
+            for after, reasons in edges.items():
+                if reasons & RW and reachable[after] & bits[vertex]:
+                    return [vertex, *_shortest_path(after, vertex, successors)]
     return []
 
 
-def _path(start: Node, end: Node, successors: Callable[[Node], Iterable[Node]]) -> list[Node]:
+def _shortest_path(
+    start: Node, end: Node, successors: Callable[[Node], Iterable[Node]]
+) -> list[Node]:
     """Returns the shortest path from a node to another or back to itself, without the last node."""
     came_from: dict[Node, Node] = {}
     queue = deque([start])
@@ -211,5 +215,6 @@ def type_of(reasons: Sequence[int]) -> str:
         base = "G2-item" if (RW, RW) in pairs else "G-nonadjacent-item"
     else:
         base = "G1c" if WR in reasons else "G0"
-    suffix = "-realtime" if REALTIME in reasons else "-process" if PROCESS in reasons else ""
-    return base + suffix
+    if REALTIME in reasons:
+        return f"{base}-realtime"
+    return f"{base}-process" if PROCESS in reasons else base

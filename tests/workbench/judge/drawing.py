@@ -47,7 +47,7 @@ def tag(name: str, content: str = "", **attributes: object) -> str:
     return f"<{name}{words}>{content}</{name}>"
 
 
-def hint(text: str) -> str:
+def svg_title(text: str) -> str:
     """Writes the text that an element shows under the mouse."""
     return tag("title", _xml(text))
 
@@ -76,12 +76,12 @@ class Drawing:
     def box(self, x: float, y: float, width: float, kind: str, tooltip: str) -> None:
         self._grow(x + width, y + BOX_HEIGHT)
         place = {"x": round(x), "y": round(y), "width": round(width), "height": BOX_HEIGHT, "rx": 3}
-        self.parts.append(tag("rect", hint(tooltip), **place, class_=kind))
+        self.parts.append(tag("rect", svg_title(tooltip), **place, class_=kind))
 
     def arrow(self, points: Sequence[Point], kind: str = "", tooltip: str = "") -> None:
         """Draws an arrow that leads through points."""
         path = "L".join(f"{x:.0f} {y:.0f}" for x, y in points)
-        self.parts.append(tag("path", hint(tooltip), d=f"M{path}", class_=kind))
+        self.parts.append(tag("path", svg_title(tooltip), d=f"M{path}", class_=kind))
 
     def _grow(self, x: float, y: float) -> None:
         self.width, self.height = max(self.width, x + MARGIN), max(self.height, y + MARGIN)
@@ -138,7 +138,7 @@ def orders(name: str, operations: Sequence[Operation], analysis: Analysis) -> st
 
     Each line is an order that the checker tried. It ends, in red, at the impossible operation.
     """
-    failed = analysis.named[0]
+    failed = analysis.witnesses[0]
     selection = _relevant_operations(operations, analysis)
     spans = _spans(selection)
     drawing = Drawing()
@@ -189,7 +189,7 @@ def _details(op: Operation) -> str:
 def _relevant_operations(operations: Sequence[Operation], analysis: Analysis) -> list[Operation]:
     """Selects the operations of the orders, and the ok ones concurrent with the impossible one."""
     placed = {step.operation.start_index for path in analysis.final_paths for step in path}
-    begin, end = analysis.named[0].start_index, analysis.named[0].end_index or 0
+    begin, end = analysis.witnesses[0].start_index, analysis.witnesses[0].end_index or 0
     return [
         op for op in operations
         if op.start_index in placed

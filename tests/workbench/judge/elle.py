@@ -88,7 +88,7 @@ class Versions:
         self.writers: dict[tuple[Key, Version], list[Txn]] = defaultdict(list)
         self.readers: dict[tuple[Key, Version], list[Txn]] = defaultdict(list)
         self.next: dict[tuple[Key, Version], dict[Version, None]] = defaultdict(dict)
-        self.unread: set[tuple[Key, Version]] = set()  # no read shows them, so they come last
+        self.unread: set[tuple[Key, Version]] = set()  # versions that no read shows; they come last
 
     def link(self, graph: Graph, loops: bool = False) -> None:
         """Adds the edges that follow from the versions.
@@ -127,9 +127,9 @@ def link_realtime(graph: Graph, ops: Iterable[Op]) -> None:
 
     Nothing is known to come before a transaction without an invocation.
 
-    Links that follow from others are left out: an ended transaction is dropped from `ended` when
-    one that began after it ends too. Failed and open transactions may have no vertex. An edge to
-    one cannot be part of a cycle, but makes the graph not empty.
+    Transitive edges are left out: T1 leaves `ended` when a transaction that began after T1 ends.
+    Failed and open transactions may have no vertex. An edge to such a transaction cannot be part of
+    a cycle, so the edge only marks the graph as not empty.
     """
     vertex_of = {invocation.index: vertex for vertex, (_, invocation) in graph.pairs.items()}
     ended: dict[int, None] = {}  # a set in order of insertion
@@ -138,7 +138,8 @@ def link_realtime(graph: Graph, ops: Iterable[Op]) -> None:
         if op.type == "invoke":
             vertex = vertex_of.get(op.index)
             if vertex is None:
-                graph.empty = graph.empty and not ended
+                if ended:
+                    graph.empty = False
                 continue
             before[vertex] = list(ended)
             for earlier in ended:
@@ -152,7 +153,7 @@ def link_realtime(graph: Graph, ops: Iterable[Op]) -> None:
 # Anomalies without a cycle
 
 
-def without_cycle(history: Transactions, write: str) -> Iterator[Anomaly]:
+def non_cycle_anomalies(history: Transactions, write: str) -> Iterator[Anomaly]:
     """Yields the anomalies that lists and registers share. `write` is the f of a write."""
     yield from _aborted_reads(history, write)
     yield from _intermediate_reads(history, write)
@@ -160,10 +161,12 @@ def without_cycle(history: Transactions, write: str) -> Iterator[Anomaly]:
 
 
 def _aborted_reads(history: Transactions, write: str) -> Iterator[Anomaly]:
-    """Yields G1a."""
+    """Yields G1a: reads of a value that a failed transaction wrote."""
     failed = history.writers(history.failed, write)
-    for txn, mop in history.reads if failed else ():
-        for value in mop.shown:
+    if not failed:
+        return
+    for txn, mop in history.reads:
+        for value in mop.values_read:
             if writer := failed.get((mop.key, value)):
                 words = (
                     f"T1 read {show(value)} in key {show(mop.key)}, which T2 wrote; but T2 failed, "
@@ -173,8 +176,8 @@ def _aborted_reads(history: Transactions, write: str) -> Iterator[Anomaly]:
 
 
 def _intermediate_reads(history: Transactions, write: str) -> Iterator[Anomaly]:
-    """Yields G1b."""
-    overwritten: dict[tuple[Key, Any], Txn] = {}  # writes that another one followed
+    """Yields G1b: reads of a value that was not its transaction's last write to the key."""
+    overwritten: dict[tuple[Key, Any], Txn] = {}  # the writer of each intermediate value
     for txn in history.events:
         last: dict[Key, Any] = {}
         for mop in txn.mops:
@@ -182,8 +185,10 @@ def _intermediate_reads(history: Transactions, write: str) -> Iterator[Anomaly]:
                 if mop.key in last:
                     overwritten[mop.key, last[mop.key]] = txn
                 last[mop.key] = mop.value
-    for txn, mop in history.reads if overwritten else ():
-        value = mop.shown[-1] if mop.shown else None
+    if not overwritten:
+        return
+    for txn, mop in history.reads:
+        value = mop.values_read[-1] if mop.values_read else None
         writer = overwritten.get((mop.key, value)) if value is not None else None
         if writer and writer.op.index != txn.op.index:
             words = (
@@ -225,9 +230,9 @@ class Evidence:
     graph: Graph  # without edges of time
     anomalies: list[Anomaly]  # those that show without a cycle
     warnings: Sequence[Finding] = ()  # faults that Elle overlooks
-    # The reads of values that nobody wrote: a warning, which is a reason if there are anomalies.
-    unwritten: Sequence[Finding] = ()
-    old: Sequence[Finding] = ()  # stale reads; they only count in models with real time
+    # Reads of values that nobody wrote. Warnings in a valid history, reasons in an invalid one.
+    garbage_reads: Sequence[Finding] = ()
+    stale_reads: Sequence[Finding] = ()  # reported only for models with real time
 
 
 def decide(
@@ -241,25 +246,25 @@ def decide(
     """
     warnings = [*_changed_replies(ops)]
     try:
-        bad = consistency.forbidden(models)
-        analysis = analyse(ops)
+        prohibited = consistency.forbidden_anomalies(models)
+        evidence = analyse(ops)
     except HistoryError as problem:
         error = f"The history cannot be judged: {problem}."
         return Verdict.of(None, {"error": error}, [reason(error), *warnings])
-    warnings += analysis.warnings
-    if not bad:
+    warnings += evidence.warnings
+    if not prohibited:
         text = f"No anomaly of transactions speaks against {' or '.join(models)}, so any history "
         warnings.append(warning(f"{text}is valid. Try strict-serializable or serializable."))
-    if "G-single-item-realtime" in bad:
-        warnings += analysis.old
-    by_type = _anomalies_by_type(analysis, ops, bad)
-    if "internal" in by_type and "internal" not in bad:
+    if "G-single-item-realtime" in prohibited:
+        warnings += evidence.stale_reads
+    by_type = _anomalies_by_type(evidence, ops, prohibited)
+    if "internal" in by_type and "internal" not in prohibited:
         allowed = f"{by_type['internal'][0].words}\n  {' and '.join(models)} allows that."
         warnings.append(warning(allowed, *by_type["internal"][0].events))
-    reported = _without_redundant({*by_type} & {*bad, EMPTY_GRAPH})
+    reported = _without_redundant({*by_type} & {*prohibited, EMPTY_GRAPH})
     if registers:
-        bad |= {EMPTY_GRAPH}
-    forbidden = [type for type in reported if type in bad]
+        prohibited |= {EMPTY_GRAPH}
+    forbidden = [type for type in reported if type in prohibited]
     entries: dict[str, Any] = {}
     if reported:
         explanations = {
@@ -281,25 +286,26 @@ def decide(
             why.append(reason("The real Maelstrom calls such a run invalid."))
         else:
             verdict = f"The history is not {' and '.join(models)}: it has {', '.join(forbidden)}."
-            why.insert(0, reason(f"{verdict} {_strongest(by_type, models)}"))
-        causes = [replace(finding, severity="reason") for finding in analysis.unwritten]
+            why.insert(0, reason(f"{verdict} {_describe_strongest(by_type, models)}"))
+        causes = [replace(finding, severity="reason") for finding in evidence.garbage_reads]
         return Verdict.of(False, entries, [*causes, *why, *warnings], files)
     if registers or not reported:
-        return Verdict.of(True, entries, [*analysis.unwritten, *warnings])
+        return Verdict.of(True, entries, [*evidence.garbage_reads, *warnings])
     return Verdict.of(None, {**entries, "error": why[0].text}, [*why, *warnings], files)
 
 
-def _strongest(anomalies: Iterable[str], models: Iterable[str]) -> str:
+def _describe_strongest(anomalies: Iterable[str], models: Iterable[str]) -> str:
     """Names the strongest models that hold, of those weaker than the judged ones.
 
     Only models defined by cycles count: Elle has no complete test for the others. For a model that
     needs edges of real time, the graph has no edges of processes (see `_anomalies_by_type`).
     """
     below = consistency.weaker_than(map(consistency.model_name, models))
-    in_time = any(type.endswith("-realtime") for type in consistency.forbidden(models))
-    untested = PROCESS if in_time else 0
+    prohibited = consistency.forbidden_anomalies(models)
+    needs_realtime = any(type.endswith("-realtime") for type in prohibited)
+    untested = PROCESS if needs_realtime else 0
     tested = {model for model in below & CYCLE_EDGES.keys() if not CYCLE_EDGES[model] & untested}
-    hold = tested - consistency.impossible(anomalies)
+    hold = tested - consistency.impossible_models(anomalies)
     strongest = [model for model in CYCLE_EDGES if model in hold - consistency.weaker_than(hold)]
     if not strongest:
         return "No weaker model holds."
@@ -312,23 +318,25 @@ MIN_TXNS_TO_EXPECT_EDGES = 50
 
 
 def _anomalies_by_type(
-    analysis: Evidence, ops: Sequence[Op], bad: frozenset[str]
+    evidence: Evidence, ops: Sequence[Op], prohibited: frozenset[str]
 ) -> dict[str, list[Anomaly]]:
     """Adds the edges of time that matter, and returns all anomalies by type."""
-    graph = analysis.graph
-    if any(type.endswith("-realtime") for type in bad):
+    graph = evidence.graph
+    if any(type.endswith("-realtime") for type in prohibited):
         link_realtime(graph, clients(ops))
-    elif any(type.endswith("-process") for type in bad):
+    elif any(type.endswith("-process") for type in prohibited):
         link_processes(graph)
     by_type: dict[str, list[Anomaly]] = {}
-    for case in [*analysis.anomalies, *cyclic(graph)]:
+    for case in [*evidence.anomalies, *cycle_anomalies(graph)]:
         by_type.setdefault(case.type, []).append(case)
     if graph.empty:
         count = sum(op.type == "ok" for op in clients(ops))
-        words = "No transaction depends on another one, so there is nothing to judge. " + (
-            "Run the test longer, or at a higher rate." if count < MIN_TXNS_TO_EXPECT_EDGES else
-            f"Of {count:,} transactions, none read what another one wrote: do reads find writes?"
-        )  # fmt: skip
+        words = "No transaction depends on another one, so there is nothing to judge. "
+        if count < MIN_TXNS_TO_EXPECT_EDGES:
+            words += "Run the test longer, or at a higher rate."
+        else:
+            words += f"Of {count:,} transactions, none read what another one wrote: "
+            words += "do reads find writes?"
         by_type[EMPTY_GRAPH] = [Anomaly(EMPTY_GRAPH, words)]
     return by_type
 
@@ -358,7 +366,7 @@ def _files(groups: Iterable[Sequence[Anomaly]]) -> dict[str, str]:
 def _without_redundant(types: set[str]) -> list[str]:
     """Sorts types. Drops the mere existence of a cycle if another anomaly rules out its model."""
     specific_types = {type for type in types if not type.endswith("-cycle-exists")}
-    models = consistency.impossible(specific_types)
+    models = consistency.impossible_models(specific_types)
     return sorted(types - {_existence_type(model) for model in CYCLE_EDGES if model in models})
 
 
@@ -369,7 +377,11 @@ def _existence_type(model: str) -> str:
 def _changed_replies(ops: Sequence[Op]) -> Iterator[Finding]:
     """Warns of the first reply with a transaction other than that of its request."""
     replies = [(op, request) for op, request in paired(clients(ops)) if op.type == "ok"]
-    changed = [pair for pair in replies if _without_results(pair[0]) != _without_results(pair[1])]
+    changed = [
+        (reply, request)
+        for reply, request in replies
+        if _without_results(reply) != _without_results(request)
+    ]
     if changed:
         reply, request = changed[0]
         yield warning(
@@ -393,13 +405,13 @@ def _without_results(op: Op) -> Any:
 # Cycles
 
 
-def cyclic(graph: Graph) -> Iterator[Anomaly]:
+def cycle_anomalies(graph: Graph) -> Iterator[Anomaly]:
     """Yields the weakest models that each component rules out, and cycles that prove it."""
-    for part in cycles.parts(graph.out):
+    for part in cycles.cyclic_subgraphs(graph.out):
         by_model = dict(cycles.cyclic_models(part))
         for model, cycle in by_model.items():
-            yield _existence(model, sorted(cycle))
-        candidates = [*by_model.values(), cycles.with_one_rw(part)]
+            yield _existence_anomaly(model, sorted(cycle))
+        candidates = [*by_model.values(), cycles.g_single_cycle(part)]
         proofs = {frozenset(cycle): cycle for cycle in candidates if cycle}
         yield from (_explain(graph, cycle) for cycle in proofs.values())
 
@@ -413,7 +425,7 @@ def _explain(graph: Graph, cycle: Sequence[int]) -> Anomaly:
     steps: list[tuple[str, str]] = []
     for number, label in enumerate(labels):
         after = (number + 1) % count
-        words = _step(graph, cycle[number], cycle[after], label, number + 1, after + 1)
+        words = _explain_edge(graph, cycle[number], cycle[after], label, number + 1, after + 1)
         words = f"T{number + 1} comes before T{after + 1}, since {words}."
         steps.append((EDGE_NAMES[label], words))
     lines = [
@@ -425,7 +437,9 @@ def _explain(graph: Graph, cycle: Sequence[int]) -> Anomaly:
     return Anomaly(type, "\n".join(lines), txns, steps)
 
 
-def _step(graph: Graph, vertex: int, other: int, label: int, number: int, after: int) -> str:
+def _explain_edge(
+    graph: Graph, vertex: int, other: int, label: int, number: int, after: int
+) -> str:
     """Explains an edge, from transaction `number` of a cycle to `after`."""
     (a, _), (b, invocation) = graph.pairs[vertex], graph.pairs[other]
     if label == PROCESS:
@@ -445,8 +459,9 @@ def _step(graph: Graph, vertex: int, other: int, label: int, number: int, after:
             f"T{number} {verb} {value} in key {name}, and T{after} wrote the next value, "
             f"{show(written)}"
         )
-    hidden = " (no read shows this write, so it comes after all that are read)"
-    return words + hidden * unread
+    if unread:
+        words += " (no read shows this write, so it comes after all that are read)"
+    return words
 
 
 def _without_middle(lines: list[str]) -> list[str]:
@@ -456,7 +471,7 @@ def _without_middle(lines: list[str]) -> list[str]:
     return [*lines[:half], f"  ... {len(lines) - 2 * half} more ...", *lines[-half:]]
 
 
-def _existence(model: str, vertices: list[int]) -> Anomaly:
+def _existence_anomaly(model: str, vertices: list[int]) -> Anomaly:
     type = _existence_type(model)
     kinds = [name for reason, name in EDGE_NAMES.items() if CYCLE_EDGES[model] & reason]
     after = ", each of which an rw edge may follow," if cycles.allows_rw(model) else ""

@@ -28,13 +28,13 @@ which no two operations are related, neither by a message nor by time.
 
 All of them make a history invalid, except int-send-skip. If clients subscribe to keys, Kafka may
 move a key to another client, so poll-skip and nonmonotonic-poll are allowed, too. A message sent by
-an operation with an unknown outcome is in the log only if a poll shows it. A key's memory for skips
-survives an assign that names the key, and not a new process. Nothing requires that a poll shows
-recent messages.
+an operation with an unknown outcome is in the log only if a poll shows it. A process's position in
+a key survives an assign that names the key; a new process has no position. Nothing requires that a
+poll shows recent messages.
 
 Jepsen's checker crashes, without a verdict, on a polled message that nobody sent, and on an empty
-answer for a key of which nobody polls a message. Here the first gives unknown, too, and the second
-is nothing wrong.
+answer for a key of which nobody polls a message. Here the first case is unknown, too, and the
+second is no error.
 """
 
 from __future__ import annotations
@@ -48,11 +48,11 @@ from ..clock import SECOND
 from ..files.edn import Keyword, identity, keyed
 from ..files.finding import Finding
 from ..files.history import Op, clients, show
-from .clojure import in_order
+from .clojure import clojure_sorted
 from .cycles import WR, Access, Graph
-from .elle import EMPTY_GRAPH, Anomaly, cyclic, link_realtime
+from .elle import EMPTY_GRAPH, Anomaly, cycle_anomalies, link_realtime
 from .kafka_log import Event, History, Key, Message
-from .verdict import Verdict, missing, mistyped, reason
+from .verdict import Verdict, missing, reason, type_change_note
 
 ALLOWED_ERRORS = {"int-send-skip"}
 REBALANCE_ERRORS = {"poll-skip", "nonmonotonic-poll"}  # allowed if clients subscribe to keys
@@ -64,9 +64,9 @@ MAX_ERRORS_PER_TYPE = 32
 
 
 def check(ops: Sequence[Op]) -> Verdict:
-    history = Search(clients(ops))
-    if foreign := history.foreign():
-        return Verdict.of(None, {"error": foreign.text}, [foreign])
+    history = ErrorSearch(clients(ops))
+    if unsent := history.find_unsent_messages():
+        return Verdict.of(None, {"error": unsent.text}, [unsent])
     errors = history.errors()
     types = sorted(errors)
     subscribes = any(op.f == "subscribe" for op in ops)
@@ -77,8 +77,10 @@ def check(ops: Sequence[Op]) -> Verdict:
     groups = [errors[type] for type in causes if not type.endswith("-cycle-exists")]
     first = [group[0] for group in groups]  # one error of each type, then the others
     others = [case for group in groups for case in group[1:]]
-    why = [(missing if case.type in MISSING_DATA_ERRORS else reason)(case.words, *case.events)
-           for case in [*first, *others]]  # fmt: skip
+    why = []
+    for case in [*first, *others]:
+        make_finding = missing if case.type in MISSING_DATA_ERRORS else reason
+        why.append(make_finding(case.words, *case.events))
     valid: bool | None = not bad
     if not history.ops:
         valid, why = None, [reason("There are no operations, so there is nothing to judge.")]
@@ -92,23 +94,23 @@ def check(ops: Sequence[Op]) -> Verdict:
     return Verdict.of(valid, entries, why)
 
 
-class Search(History):
+class ErrorSearch(History):
     """Searches a history for errors. Each search is a method that yields its errors."""
 
     def errors(self) -> dict[str, list[Anomaly]]:
         by_type: dict[str, list[Anomaly]] = defaultdict(list)
         for anomaly in chain(
-            self._offsets(), self._aborted_reads(), self._precommitted_reads(),
-            self._lost_writes(), self._unseen(), self._order(), self._cycles(),
+            self._offset_errors(), self._aborted_reads(), self._precommitted_reads(),
+            self._lost_writes(), self._unseen(), self._order_errors(), self._cycles(),
         ):  # fmt: skip
             by_type[anomaly.type].append(anomaly)
         return dict(by_type)
 
-    def _offsets(self) -> Iterator[Anomaly]:
+    def _offset_errors(self) -> Iterator[Anomaly]:
         """Finds offsets with several messages, and messages at several offsets."""
         for key, log in self.logs.items():
             places: dict[Message, list[int]] = defaultdict(list)
-            for offset in log.places:
+            for offset in log.offset_at:
                 messages = log.offsets[offset]
                 for message in messages:
                     places[message].append(offset)
@@ -129,7 +131,9 @@ class Search(History):
         failures = [event for event in self.completions if event.op.type == "fail"]
         failed = {name for event in failures for name in event.sends()}
         for event in self.completions:
-            for key, message in event.polls() if event.op.type == "ok" else ():
+            if event.op.type != "ok":
+                continue
+            for key, message in event.polls():
                 if (key, message) in failed:
                     writer = self.sender[key, message]
                     words = (
@@ -148,28 +152,28 @@ class Search(History):
 
     def _lost_writes(self) -> Iterator[Anomaly]:
         for key, seen in self.seen.items():
-            log, bound = self.logs[key], self._reach(key)
-            for message, place in log.last.items():
+            log, bound = self.logs[key], self._last_polled_position(key)
+            for message, place in log.last_position.items():
                 writer = self.sender.get((key, message))
                 is_kept = place > bound or message in seen
                 if is_kept or writer is None or not self.took_effect(writer):
                     continue
                 words = (
                     f"message {show(message)} of key {show(key)} is lost: {writer} put it at "
-                    f"offset {log.places[log.first[message]]}, and no poll shows it, though polls "
-                    f"reach offset {log.places[bound]}."
+                    f"offset {log.first_offset(message)}, and no poll shows it, though polls "
+                    f"reach offset {log.offset_at[bound]}."
                 )
                 yield error("lost-write", words, writer)
 
-    def _reach(self, key: Key) -> int:
+    def _last_polled_position(self, key: Key) -> int:
         """Returns the highest position that ok polls show; -1 if there is none."""
-        first = self.logs[key].first
+        first = self.logs[key].first_position
         return max((first.get(message, -1) for message in self.seen.get(key, ())), default=-1)
 
     def _unseen(self) -> Iterator[Anomaly]:
         """Finds the acknowledged sends that no ok poll shows.
 
-        Jepsen makes a slip that is repeated here, so that the verdicts agree: if the last ok
+        A bug of Jepsen's is repeated here, so that the verdicts agree: if the last ok
         operation is the first one with a key, and only polls it, its messages count as unseen.
         """
         acknowledged = [event for event in self.completions if event.op.type == "ok"]
@@ -183,25 +187,27 @@ class Search(History):
             new_keys = event.polled.keys() - event.sent - earlier_keys
             unseen |= {key: self.seen[key] for key in new_keys}
         keys = sorted((key for key, messages in unseen.items() if messages), key=show)
-        messages = {key: in_order(unseen[key]) for key in keys}
+        messages = {key: clojure_sorted(unseen[key]) for key in keys}
         for key in keys:
-            log, reach, first = self.logs[key], self._reach(key), messages[key][0]
-            is_slip = first in self.seen.get(key, ())
-            fault = "polled, but not acknowledged" if is_slip else "acknowledged, but never polled"
-            words = f"{fault}: {listed(messages[key])} of key {show(key)}."
-            if -1 < reach < log.first.get(first, -1):
-                words += f" Message {show(first)} is at offset {log.places[log.first[first]]}, and "
-                words += f"the polls reach only offset {log.places[reach]}."
-                slowest = max(event.op.time - event.begun.time for event in acknowledged) / SECOND
+            log, reach, first = self.logs[key], self._last_polled_position(key), messages[key][0]
+            fault = "acknowledged, but never polled"
+            if first in self.seen.get(key, ()):  # the bug of Jepsen's, see above
+                fault = "polled, but not acknowledged"
+            words = f"{fault}: {abbreviate(messages[key])} of key {show(key)}."
+            if -1 < reach < log.first_position.get(first, -1):
+                words += f" Message {show(first)} is at offset {log.first_offset(first)}, and "
+                words += f"the polls reach only offset {log.offset_at[reach]}."
+                latencies = (event.op.time - event.invocation.time for event in acknowledged)
+                slowest = max(latencies) / SECOND
                 if slowest > SLOW_POLL_SECONDS:
                     words += f" The slowest operation took {slowest:.1f} s."
             yield error("unseen", words)
 
-    def _order(self) -> Iterator[Anomaly]:
+    def _order_errors(self) -> Iterator[Anomaly]:
         """Finds skips and steps back, within an operation and from one to the next."""
-        for events, f, key, before, after in self._steps():
+        for events, f, key, before, after in self._consecutive_messages():
             log = self.logs[key]
-            delta = log.step(before, after)
+            delta = log.distance(before, after)
             scope = "int-" if len(events) == 1 else ""
             if delta == 1 or (delta > 1 and f"{scope}{f}" == "send"):
                 continue  # others may send in between
@@ -211,27 +217,27 @@ class Search(History):
                 f"{show(after)} at offset {log.offset(after)}"
             )
             if delta > 1:
-                words += f"; it skips {listed(log.between(before, after))}."
+                words += f"; it skips {abbreviate(log.between(before, after))}."
                 yield error(f"{scope}{f}-skip", words, *events)
             else:
                 yield error(f"{scope}nonmonotonic-{f}", f"{words}.", *events)
 
-    def _steps(self) -> Iterator[tuple[list[Event], str, Key, Message, Message]]:
+    def _consecutive_messages(self) -> Iterator[tuple[list[Event], str, Key, Message, Message]]:
         """Yields each two messages that a process polls, or sends, one after the other.
 
-        With them come their operation, or their two operations, and "poll" or "send".
+        Each item is (the one or two events, "poll" or "send", key, earlier message, later message).
         """
         for f in ("poll", "send"):
             for event in self.completions:
                 for key, pairs in event.of_kind(f).items():
                     for (_, before), (_, after) in pairwise(pairs):
                         yield [event], f, key, before, after
-            for last, event, key in self._successions(f):
+            for last, event, key in self._consecutive_events(f):
                 earlier_pairs, later_pairs = last.of_kind(f)[key], event.of_kind(f)[key]
                 if earlier_pairs and later_pairs:
                     yield [last, event], f, key, earlier_pairs[-1][1], later_pairs[0][1]
 
-    def _successions(self, f: str) -> Iterator[tuple[Event, Event, Key]]:
+    def _consecutive_events(self, f: str) -> Iterator[tuple[Event, Event, Key]]:
         """Yields a process's two events that poll a key one after the other, or send to it.
 
         An assign forgets the keys that it does not name.
@@ -253,7 +259,7 @@ class Search(History):
 
     def _cycles(self) -> Iterator[Anomaly]:
         """Finds cycles of two relations: a poll shows a send; one ended before another began."""
-        graph = Graph(((event.op, event.begun) for event in self.completions), [WR])
+        graph = Graph(((event.op, event.invocation) for event in self.completions), [WR])
         for (key, message), events in self.pollers.items():
             if writer := self.sender.get((key, message)):
                 for event in events:
@@ -262,10 +268,10 @@ class Search(History):
         if graph.empty and self.ops:
             words = "no two sends or polls are related by time or by a message: too few to judge."
             yield error(EMPTY_GRAPH, words)
-        yield from cyclic(graph)
+        yield from cycle_anomalies(graph)
 
-    def foreign(self) -> Finding | None:
-        """Tells of the polled messages that nobody sent."""
+    def find_unsent_messages(self) -> Finding | None:
+        """Returns a finding on the polled messages that nobody sent; None if there are none."""
         unsent = [name for name in self.pollers if name not in self.invoked]
         if not unsent:
             return None
@@ -273,7 +279,7 @@ class Search(History):
         event = self.pollers[key, message][0]
         return reason(
             f"{event} shows message {show(message)} of key {show(key)}, "
-            f"but nobody sent it{mistyped(message, self.invoked, key)} (such messages: "
+            f"but nobody sent it{type_change_note(message, self.invoked, key)} (such messages: "
             f"{len(unsent):,} of {len(self.pollers):,}).",
             event.op,
         )
@@ -283,5 +289,6 @@ def error(type: str, words: str, *events: Event) -> Anomaly:
     return Anomaly(type, f"{type}: {words}", [event.op for event in events])
 
 
-def listed(messages: Sequence[Message]) -> str:
-    return ", ".join([*map(show, messages[:5]), *(["..."] if len(messages) > 5 else [])])
+def abbreviate(messages: Sequence[Message]) -> str:
+    text = ", ".join(map(show, messages[:5]))
+    return f"{text}, ..." if len(messages) > 5 else text

@@ -9,7 +9,7 @@ from typing import Any
 
 from ..files.edn import Keyword, identity
 from ..files.history import HistoryError, Op, paired, show
-from .clojure import set_order
+from .clojure import set_order_key
 from .verdict import at
 
 OPERATIONS_WITH_MICRO_OPS = ("send", "poll", "txn")
@@ -24,7 +24,7 @@ class Event:
     """An event, and the messages that it sends and polls."""
 
     op: Op
-    begun: Op  # the invocation of a completion, or the invocation itself
+    invocation: Op  # the invocation of a completion, or the invocation itself
     sent: Messages
     polled: Messages
 
@@ -51,25 +51,28 @@ class Log:
 
     def __init__(self, offsets: Offsets) -> None:
         self.offsets = offsets
-        self.places = sorted(offsets)  # the offset of each position
+        self.offset_at = sorted(offsets)  # the offset of each position
         self.messages: list[Message] = []  # the message at each position
         self.position: dict[Message, int] = {}  # a message's last index in `messages`
-        self.first: dict[Message, int] = {}  # first position of each message, of all messages
-        self.last: dict[Message, int] = {}  # last position of each message, of all messages
-        for position, offset in enumerate(self.places):
+        self.first_position: dict[Message, int] = {}  # also of messages that share an offset
+        self.last_position: dict[Message, int] = {}  # also of messages that share an offset
+        for position, offset in enumerate(self.offset_at):
             # If there are several messages at one offset, the first in Jepsen's set of them counts.
-            message = min(offsets[offset], key=set_order)
+            message = min(offsets[offset], key=set_order_key)
             self.messages.append(message)
             self.position[message] = position
             for other in offsets[offset]:
-                self.first.setdefault(other, position)
-                self.last[other] = position
+                self.first_position.setdefault(other, position)
+                self.last_position[other] = position
 
     def offset(self, message: Message) -> int:
         """Returns the offset of a message that has a position."""
-        return self.places[self.position[message]]
+        return self.offset_at[self.position[message]]
 
-    def step(self, before: Message, after: Message) -> int:
+    def first_offset(self, message: Message) -> int:
+        return self.offset_at[self.first_position[message]]
+
+    def distance(self, before: Message, after: Message) -> int:
         """Returns the distance from one message to another; 1 if a position is unknown."""
         start, end = self.position.get(before), self.position.get(after)
         return 1 if start is None or end is None else end - start
@@ -101,8 +104,9 @@ class History:
         for event in self.completions:
             for key, message in event.polls():
                 self.pollers[key, message].append(event)
-            for key, pairs in event.polled.items() if event.op.type == "ok" else ():
-                self.seen.setdefault(key, set()).update(message for _, message in pairs)
+            if event.op.type == "ok":
+                for key, pairs in event.polled.items():
+                    self.seen.setdefault(key, set()).update(message for _, message in pairs)
         self.logs = self._logs()
 
     def _logs(self) -> defaultdict[Key, Log]:
@@ -138,7 +142,8 @@ def _micro_ops(op: Op) -> tuple[Messages, Messages]:
                 offset, message = result if isinstance(result, list) else (None, result)
                 sent.setdefault(identity(key), []).append((offset, identity(message)))
             elif name == Keyword("poll"):
-                for key, pairs in ((rest and rest[0]) or {}).items():
+                polled_by_key = rest[0] if rest else None
+                for key, pairs in (polled_by_key or {}).items():
                     messages = polled.setdefault(identity(key), [])
                     for offset, message in pairs or []:
                         if not isinstance(offset, int | None):

@@ -52,7 +52,7 @@ def check(
 
 
 def _finding(analysis: Analysis, severity: str, more: str = "") -> Finding:
-    indices = tuple(operation.start_index for operation in analysis.named)
+    indices = tuple(operation.start_index for operation in analysis.witnesses)
     return Finding(analysis.why + more, severity=severity, operations=indices)
 
 

@@ -32,11 +32,11 @@ from typing import Any
 
 from ..files.edn import Symbol
 from ..files.history import HistoryError, Op
-from .clojure import in_list_order
+from .clojure import in_hash_set_order
 from .cycles import RW, WR, WW, Graph
-from .elle import Anomaly, Evidence, Versions, anomaly, decide, without_cycle
+from .elle import Anomaly, Evidence, Versions, anomaly, decide, non_cycle_anomalies
 from .transactions import Transactions, Txn, show, transactions
-from .verdict import Verdict, mistyped
+from .verdict import Verdict, type_change_note
 
 Key = Any
 Element = Any
@@ -50,28 +50,28 @@ def check(ops: Sequence[Op], models: Sequence[str] = ("strict-serializable",)) -
 def analyse(ops: Sequence[Op]) -> Evidence:
     """Finds the edges of the graph, and all anomalies without a cycle."""
     history = transactions(ops, ("r", "append"))
-    _verify(history)
+    _verify_unique_appends(history)
     reads = _distinct_reads(history)
     orders = {key: list(dict.fromkeys(lists[-1])) for key, lists in reads.items()}
     _verify_appended(history, orders)
-    graph = Graph(((txn.op, txn.begun) for txn in history.possible), (WW, WR, RW))
+    graph = Graph(((txn.op, txn.invocation) for txn in history.possible), (WW, WR, RW))
     _versions(history, orders).link(graph)
     anomalies = [
-        *without_cycle(history, "append"),
+        *non_cycle_anomalies(history, "append"),
         *(case for txn in history.oks for case in (*_internal(txn), *_future_read(txn))),
         *_duplicates(history),
-        *_incompatible(reads),
+        *_incompatible_orders(reads),
         *_dirty_updates(history, orders),
     ]
     return Evidence(graph, anomalies)
 
 
-def _verify(history: Transactions) -> None:
+def _verify_unique_appends(history: Transactions) -> None:
     """Raises HistoryError if an element is appended twice."""
     appended: set[tuple[Key, Element]] = set()
     for txn in history.events:
         for mop in txn.mops:
-            if mop.f == "append" and txn.begun is txn.op:
+            if mop.f == "append" and txn.invocation is txn.op:
                 if (mop.key, mop.value) in appended:
                     raise HistoryError(
                         f"{show(mop.value)} is appended to key {show(mop.key)} more than once, "
@@ -98,7 +98,7 @@ def _distinct_reads(history: Transactions) -> dict[Key, list[List]]:
         reads[key] = sorted(lists, key=len)
         if any(len(a) == len(b) for a, b in pairwise(reads[key])):
             # These reads contradict each other. Which one counts as the longest is arbitrary.
-            reads[key] = sorted(in_list_order(lists), key=len)
+            reads[key] = sorted(in_hash_set_order(lists), key=len)
     return reads
 
 
@@ -114,7 +114,7 @@ def _verify_appended(history: Transactions, orders: dict[Key, list[Element]]) ->
             if (key, element) not in appended:
                 raise HistoryError(
                     f"a read of key {show(key)} shows {show(element)}, which no transaction "
-                    f"appended{mistyped(element, appended, key)}"
+                    f"appended{type_change_note(element, appended, key)}"
                 )
 
 
@@ -153,9 +153,9 @@ def _internal(txn: Txn) -> Iterator[Anomaly]:
             state[mop.key] = whole, (*(value or ()), mop.value)
             continue
         read = mop.value or ()
-        if value is not None and (
-            mop.value != value if whole else read[max(0, len(read) - len(value)) :] != value
-        ):
+        tail = read[max(0, len(read) - len(value or ())) :]
+        observed = mop.value if whole else tail
+        if value is not None and observed != value:
             expected = list(value) if whole else [Symbol("..."), *value]
             words = (
                 f"T1 read {show(mop.value)} in key {show(mop.key)}; but after its own earlier "
@@ -190,7 +190,7 @@ def _duplicates(history: Transactions) -> Iterator[Anomaly]:
             yield anomaly("duplicate-elements", f"{words}appended once.", txn)
 
 
-def _incompatible(reads: dict[Key, list[List]]) -> Iterator[Anomaly]:
+def _incompatible_orders(reads: dict[Key, list[List]]) -> Iterator[Anomaly]:
     """Yields a pair of reads for each key whose reads are not versions of one list."""
     for key, lists in reads.items():
         for shorter, longer in pairwise(lists):

@@ -95,10 +95,10 @@ class Analysis:
     """The verdict on one key."""
 
     valid: bool | None  # None if the budget ran out
-    why: str = ""  # of an invalid or unknown history
-    # An invalid history has the operations that `why` names, first the one that no order can place,
-    # and the last steps of the longest orders. The last step of each path is the impossible one.
-    named: Sequence[Operation] = ()
+    why: str = ""  # the reason, if the history is invalid or unknown
+    # The operations that `why` names. The first is the operation that no order can place.
+    witnesses: Sequence[Operation] = ()
+    # The last steps of the longest orders. Each path ends with the impossible step.
     final_paths: Sequence[Sequence[Step]] = ()
 
 
@@ -107,13 +107,15 @@ class Rule:
     """An operation's precondition on the register's state, and its effect."""
 
     operation: Operation
-    needs: frozenset[int] | None  # states in which it can take effect; None for any
-    makes: int | None  # state after it; None if it only observes
-    negated: bool = False  # it can take effect in all states except `needs`
+    precondition: frozenset[int] | None  # states in which the operation is possible; None for any
+    next_state: int | None  # None if the operation only observes
+    negated: bool = False  # if True, the operation is possible in all states except `precondition`
 
     def allows(self, state: int) -> bool:
         """Tells whether the operation can take effect in this state."""
-        return self.needs is None or (state in self.needs) is not self.negated
+        if self.precondition is None:
+            return True
+        return state not in self.precondition if self.negated else state in self.precondition
 
 
 class Register:
@@ -127,7 +129,7 @@ class Register:
     ) -> None:
         self.name = name
         self.assumptions = assumptions
-        self._mismatched = assumptions.failed_cas == CAS_MISMATCH
+        self._cas_fails_on_mismatch = assumptions.failed_cas == CAS_MISMATCH
         self._numbers: dict[Hashable, int] = {None: NULL}
         self.values: list[Any] = [None, None]
         initial = assumptions.initial
@@ -154,7 +156,7 @@ class Register:
             self.values.append(value)
         return number
 
-    def _seen(self, value: Any) -> frozenset[int]:
+    def _states_showing(self, value: Any) -> frozenset[int]:
         """Returns the states in which a client may see this value."""
         return frozenset([ABSENT, NULL] if value is None else [self._state(value)])
 
@@ -167,31 +169,31 @@ class Register:
                 "of another history with -w"
             )
         if type == "fail":
-            return self._failed(operation)
+            return self._failure_rule(operation)
         if f == "write":
             return Rule(operation, None, self._state(value))
         if f == "cas":
             old, new = value
-            return Rule(operation, self._seen(old), self._state(new))
+            return Rule(operation, self._states_showing(old), self._state(new))
         if f == "read" and type == "ok":
-            if value is None and not (self.assumptions.strict or self._mismatched):
+            if value is None and not (self.assumptions.strict or self._cas_fails_on_mismatch):
                 return None
-            return Rule(operation, self._seen(value), None)
+            return Rule(operation, self._states_showing(value), None)
         return None
 
-    def _failed(self, operation: Operation) -> Rule | None:
+    def _failure_rule(self, operation: Operation) -> Rule | None:
         error, is_evidence = error_code(operation.error), self.assumptions.strict
         if operation.f in ("read", "cas") and is_evidence and error in NOT_FOUND_ERRORS:
             return Rule(operation, frozenset([ABSENT]), None)
         if operation.f != "cas":
             return None
         if error is None:
-            is_evidence, error = self._mismatched, 22
+            is_evidence, error = self._cas_fails_on_mismatch, 22
         if is_evidence and error in MISMATCH_ERRORS:
-            return Rule(operation, self._seen(operation.value[0]), None, negated=True)
+            return Rule(operation, self._states_showing(operation.value[0]), None, negated=True)
         return None
 
-    def impossible(self, rule: Rule, held: str) -> str:
+    def describe_conflict(self, rule: Rule, held: str) -> str:
         """Says how an operation contradicts the register's state."""
         operation = rule.operation
         if rule.negated:
@@ -204,27 +206,27 @@ class Register:
             outcome = f"{operation} succeeded"
         return f"{outcome}, but {self.name} {held}"
 
-    def held(self, state: int) -> str:
+    def describe_state(self, state: int) -> str:
         """Describes a state: `held 2` or `was absent`."""
         return "was absent" if state == ABSENT else f"held {self.show(state)}"
 
-    def origin(self, link: Link) -> str:
+    def describe_origin(self, link: Link) -> str:
         """Names the last operation of a tried order that changed the register, and its time."""
         if operation := _last_change(link):
             return f"written by process {operation.process}, {at(operation)}"
         return "nothing was written before" if self.initial == ABSENT else "its initial value"
 
-    def refused(self, operation: Operation) -> Operation | None:
-        """Returns the failed write of the value that an operation found, if no other made it."""
+    def failed_write_of(self, operation: Operation) -> Operation | None:
+        """Returns a failed write that is the only source of the value that an operation found."""
         if operation.type != "ok" or operation.f == "write":
             return None
         value = identity(operation.value[0] if operation.f == "cas" else operation.value)
-        if self._numbers.get(value) in {rule.makes for rule in (*self.known, *self.unknown)}:
+        if self._numbers.get(value) in {rule.next_state for rule in (*self.known, *self.unknown)}:
             return None
         for failed in self.failed:
             code = error_code(failed.error)
             if failed.f == "cas" and code in {None, *NOT_FOUND_ERRORS, *MISMATCH_ERRORS}:
-                continue  # it found another value
+                continue  # this cas found another value, so it wrote nothing
             written = failed.value[1] if failed.f == "cas" else failed.value
             earlier = failed.start_index < (operation.end_index or 0)
             if failed.f != "read" and identity(written) == value and earlier:
@@ -268,8 +270,8 @@ def analyse(
     share = min(budget, 50_000 + 2 * len(register.known))
     analysis = None
     if candidates := _candidates(register.known, 10 * budget):
-        analysis = _search(register, candidates, share, deep=True)
-        analysis = analysis or _search(register, candidates, budget - share, deep=False)
+        analysis = _search(register, candidates, share, depth_first=True)
+        analysis = analysis or _search(register, candidates, budget - share, depth_first=False)
     return analysis or Analysis(
         None,
         f"{name} has no verdict: too many operations were concurrent for the budget of {budget:,} "
@@ -278,39 +280,41 @@ def analyse(
 
 
 def _search(
-    register: Register, candidates: list[list[int]], budget: int, deep: bool
+    register: Register, candidates: list[list[int]], budget: int, depth_first: bool
 ) -> Analysis | None:
     """Returns the verdict; None if the budget runs out.
 
     The breadth-first search visits configurations with fewer placed operations first, and of equals
     those with fewer unknown operations. So it rarely visits one that a later one dominates.
     """
-    count = 0  # of the configurations kept
+    count = 0  # budget used so far
     seen: dict[tuple[int, int, int], list[int]] = {}  # `used`, by level, mask and state
     queue: list[tuple[int, int, Configuration]] = []  # by priority; of equals the last one first
     dead_ends: dict[int, dict[int, Link]] = {}  # by level and state
     steps: Iterable[Configuration] = [(0, 0, register.initial, 0, (None, [], register.initial))]
     while steps:
         for step in steps:
-            level, mask, state, used, _ = step = _observe(register, candidates, step)
+            step = _observe(register, candidates, step)
+            level, mask, state, used, _ = step
             if level == len(register.known):
                 return Analysis(True)
             before = seen.get((level, mask, state), [])
             if any(other & used == other for other in before):
-                continue  # that one can reach all that this one can (Lowe's memoization)
+                continue  # dominated by a visited configuration (Lowe's memoization)
             seen[level, mask, state] = [*(other for other in before if other & used != used), used]
             count += 1 + (mask.bit_length() + used.bit_length()) // MASK_BITS_PER_BUDGET_UNIT
             if count > budget:
                 return None
             placed = (level + mask.bit_count()) * (len(register.unknown) + 1) + used.bit_count()
-            heappush(queue, (0 if deep else placed, -count, step))
+            heappush(queue, (0 if depth_first else placed, -count, step))
         steps = ()
         if queue:
             *_, step = heappop(queue)
-            dead_ends.setdefault(step[0], {}).setdefault(step[2], step[4])
-            steps = _steps(register, candidates[step[0]], step)
+            level, _, state, _, link = step
+            dead_ends.setdefault(level, {}).setdefault(state, link)
+            steps = _successors(register, candidates[level], step)
     deepest = max(dead_ends)
-    return _invalid(register, register.known[deepest], dead_ends[deepest])
+    return _explain_failure(register, register.known[deepest], dead_ends[deepest])
 
 
 def _observe(
@@ -322,7 +326,7 @@ def _observe(
     while True:
         for number in candidates[level]:
             rule, bit = register.known[number], 1 << (number - level)
-            if rule.makes is None and not mask & bit and rule.allows(state):
+            if rule.next_state is None and not mask & bit and rule.allows(state):
                 mask |= bit
                 placed.append(rule)
         if not mask & 1:
@@ -332,7 +336,7 @@ def _observe(
             level += 1
 
 
-def _steps(
+def _successors(
     register: Register, candidates: list[int], configuration: Configuration
 ) -> Iterator[Configuration]:
     """Yields the configurations that follow by placing one operation that changes the register.
@@ -341,74 +345,79 @@ def _steps(
     ones in reverse order of completion.
     """
     level, mask, state, used, link = configuration
-    tried: set[tuple[frozenset[int] | None, int]] = set()
+    tried: set[tuple[frozenset[int] | None, int | None]] = set()
     for number in range(register.unknown_until[level]):
         rule = register.unknown[number]
-        if used >> number & 1 or rule.makes is None or (rule.needs, rule.makes) in tried:
+        effect = rule.precondition, rule.next_state
+        if used >> number & 1 or rule.next_state is None or effect in tried:
             continue
-        tried.add((rule.needs, rule.makes))
-        if rule.makes != state and rule.allows(state):
-            yield level, mask, rule.makes, used | 1 << number, (link, [rule], rule.makes)
+        tried.add(effect)
+        if rule.next_state != state and rule.allows(state):
+            yield level, mask, rule.next_state, used | 1 << number, (link, [rule], rule.next_state)
     for number in reversed(candidates):
         rule = register.known[number]
         bit = 1 << (number - level)
-        if rule.makes is not None and not mask & bit and rule.allows(state):
-            yield level, mask | bit, rule.makes, used, (link, [rule], rule.makes)
+        if rule.next_state is not None and not mask & bit and rule.allows(state):
+            yield level, mask | bit, rule.next_state, used, (link, [rule], rule.next_state)
 
 
-def _invalid(register: Register, failed: Rule, dead_ends: dict[int, Link]) -> Analysis:
+def _explain_failure(register: Register, failed: Rule, dead_ends: dict[int, Link]) -> Analysis:
     """Builds the verdict on a history in which `failed` contradicts every reached state."""
     operation = failed.operation
     ends = sorted(
         dead_ends.items(), key=lambda end: (_is_open(_last_change(end[1])), register.show(end[0]))
     )[:MAX_FINAL_PATHS]
     writes = [_last_change(link) for _, link in ends[:2]]
-    proofs = [_proof(link, operation) for _, link in ends[:2]]
-    held = [f"{register.held(state)}: {register.origin(link)}" for state, link in ends[:2]]
-    held = [f"{text}, and found by process {proof.process}, {at(proof)}" if proof else text
-            for text, proof in zip(held, proofs, strict=True)]  # fmt: skip
+    observers = [_earlier_observer(link, operation) for _, link in ends[:2]]
+    held = [f"{register.describe_state(state)}: {register.describe_origin(link)}"
+            for state, link in ends[:2]]  # fmt: skip
+    held = [f"{text}, and found by process {observer.process}, {at(observer)}" if observer else text
+            for text, observer in zip(held, observers, strict=True)]  # fmt: skip
     if len(ends) == 2:
         held[1] = f"or {held[1]}"
     elif len(ends) > 2 and _is_open(_last_change(ends[1][1])):
         count = register.unknown_until[register.known.index(failed)]
         held[1] = f"or another value, since {count:,} writes had an unknown outcome"
         writes.pop()
-        proofs.pop()
+        observers.pop()
     elif len(ends) > 2:
         values = [register.show(state) for state, _ in ends]
         held = [f"held {', '.join(values[:-1])} or {values[-1]}"]
-        writes, proofs = [], []
-    why = f"process {operation.process}'s {register.impossible(failed, ', '.join(held))}"
+        writes, observers = [], []
+    why = f"process {operation.process}'s {register.describe_conflict(failed, ', '.join(held))}"
     why += f"; the {operation.f} was {at(operation)}"
-    if refused := register.refused(operation):
-        why += f"; process {refused.process}'s {refused}, {at(refused)}, had failed: "
-        why += "if it may have happened, it must end as :info, as it does after error 13"
+    if failed_write := register.failed_write_of(operation):
+        why += f"; process {failed_write.process}'s {failed_write}, {at(failed_write)}, had "
+        why += "failed: if it may have happened, it must end as :info, as it does after error 13"
     paths = []
     for state, link in ends:
-        text, problem = register.show(state), register.impossible(failed, register.held(state))
+        text = register.show(state)
+        problem = register.describe_conflict(failed, register.describe_state(state))
         paths.append([*_last_steps(register, link), Step(operation, text, text, problem)])
-    named = [op for op in (operation, *writes, *proofs, refused) if op]
-    return Analysis(False, why, named, paths)
+    witnesses = [op for op in (operation, *writes, *observers, failed_write) if op]
+    return Analysis(False, why, witnesses, paths)
 
 
 def _last_change(link: Link | None) -> Operation | None:
     """Returns the last operation of a tried order that changed the register."""
     while link:
         link, rules, _ = link
-        if rules and rules[-1].makes is not None:
+        if rules and rules[-1].next_state is not None:
             return rules[-1].operation
     return None
 
 
-def _proof(link: Link | None, operation: Operation) -> Operation | None:
+def _earlier_observer(link: Link | None, operation: Operation) -> Operation | None:
     """Returns an operation that saw the last change, and ended before `operation` began.
 
-    Returns None if the change itself had ended by then, and so needs no proof.
+    Returns None if the change itself had ended by then, and so needs no observer.
     """
     observers, write = list[Operation](), _last_change(link)
-    while link and not (link[1] and link[1][-1].operation is write):
-        observers += [rule.operation for rule in link[1] if not rule.negated]
-        link = link[0]
+    while link:
+        link, rules, _ = link
+        if rules and rules[-1].operation is write:
+            break
+        observers += [rule.operation for rule in rules if not rule.negated]
     if not write or (write.end_index or math.inf) < operation.start_index:
         return None
     return next((op for op in observers if (op.end_index or 0) < operation.start_index), None)
@@ -419,11 +428,11 @@ def _is_open(operation: Operation | None) -> bool:
     return operation is not None and operation.end_index is None
 
 
-def _candidates(known: list[Rule], most: int) -> list[list[int]]:
-    """Lists, for each level, the operations from there on that can be placed while it is not.
+def _candidates(known: list[Rule], limit: int) -> list[list[int]]:
+    """Lists, for each level, the operations that can be placed next.
 
-    They were invoked before the level's completion. Returns [] if there are more than `most`. The
-    last level, with all operations placed, has none.
+    These have the level's number or a higher one, and were invoked before the level's completion.
+    The last level, with all operations placed, has none. Returns [] if the total exceeds `limit`.
     """
     by_start = sorted(range(len(known)), key=lambda number: known[number].operation.start_index)
     candidates: list[list[int]] = []
@@ -434,8 +443,8 @@ def _candidates(known: list[Rule], most: int) -> list[list[int]]:
         while position < len(known) and known[by_start[position]].operation.start_index < end:
             open_numbers.add(by_start[position])
             position += 1
-        most -= len(open_numbers)
-        if most < 0:
+        limit -= len(open_numbers)
+        if limit < 0:
             return []
         candidates.append(sorted(open_numbers))
         open_numbers.discard(level)

@@ -37,15 +37,16 @@ from __future__ import annotations
 from bisect import bisect
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import accumulate
 from typing import Any
 
 from ..files.finding import Finding
 from ..files.history import HistoryError, Op
 from .cycles import RW, WR, WW, Graph, components
-from .elle import Anomaly, Evidence, Versions, anomaly, decide, without_cycle
-from .transactions import Transactions, Txn, external, show, transactions
-from .verdict import Verdict, at, mistyped, warning
+from .elle import Anomaly, Evidence, Versions, anomaly, decide, non_cycle_anomalies
+from .transactions import Transactions, Txn, external_mops, show, transactions
+from .verdict import Verdict, at, type_change_note, warning
 
 Key = Any
 Value = Any
@@ -63,15 +64,15 @@ def analyse(ops: Sequence[Op]) -> Evidence:
         examples = " and ".join(map(show, types.values()))
         raise HistoryError(f"keys have several types, such as {examples}")
     versions, cyclic = _versions(history)
-    graph = Graph(((txn.op, txn.begun) for txn in history.possible), (WR, WW, RW))
+    graph = Graph(((txn.op, txn.invocation) for txn in history.possible), (WR, WW, RW))
     versions.link(graph, loops=True)
     anomalies = [
-        *without_cycle(history, "w"),
+        *non_cycle_anomalies(history, "w"),
         *(case for txn in history.oks for case in _internal(txn)),
         *cyclic,
     ]
     warnings = [*_always_nil(history), *_nil_then_value(history)]
-    return Evidence(graph, anomalies, warnings, _unwritten(history), [*_staleness(history)])
+    return Evidence(graph, anomalies, warnings, _garbage_reads(history), [*_stale_reads(history)])
 
 
 def _versions(history: Transactions) -> tuple[Versions, list[Anomaly]]:
@@ -83,7 +84,7 @@ def _versions(history: Transactions) -> tuple[Versions, list[Anomaly]]:
     # A transaction read the first value of each succession, and then wrote the second.
     successions: list[tuple[Key, Value, Value]] = []
     for txn in history.possible:
-        reads, writes = external(txn)
+        reads, writes = external_mops(txn)
         for mop in (*writes.values(), *reads.values()):
             if mop.value is not None:
                 versions.next[mop.key, None][mop.value] = None
@@ -101,13 +102,14 @@ def _versions(history: Transactions) -> tuple[Versions, list[Anomaly]]:
                 f"{len(writers)} transactions wrote {show(value)} to key {show(key)}, so a read of "
                 "it does not tell its writer"
             )
-    cyclic = list(_cyclic(successions))
-    for key, value, after in () if cyclic else successions:
-        versions.next[key, value][after] = None
+    cyclic = list(_cyclic_versions(successions))
+    if not cyclic:
+        for key, value, after in successions:
+            versions.next[key, value][after] = None
     return versions, cyclic
 
 
-def _cyclic(successions: Iterable[tuple[Key, Value, Value]]) -> Iterator[Anomaly]:
+def _cyclic_versions(successions: Iterable[tuple[Key, Value, Value]]) -> Iterator[Anomaly]:
     successors: dict[tuple[Key, Value], list[tuple[Key, Value]]] = defaultdict(list)
     for key, value, after in successions:
         successors[key, value].append((key, after))
@@ -140,20 +142,20 @@ def _internal(txn: Txn) -> Iterator[Anomaly]:
 # Reads that no store can give, but that Elle lets pass
 
 
-def _unwritten(history: Transactions) -> list[Finding]:
+def _garbage_reads(history: Transactions) -> list[Finding]:
     """Warns of the reads of values that no other transaction wrote."""
     writers: dict[tuple[Key, Value], set[int]] = defaultdict(set)  # indices of the invocations
     for txn in history.events:
         for mop in txn.mops:
             if mop.f == "w":
-                writers[mop.key, mop.value].add(txn.begun.index)
+                writers[mop.key, mop.value].add(txn.invocation.index)
     reads = 0
     bad_reads = []
     for txn in history.oks:
-        for mop in external(txn)[0].values():
+        for mop in external_mops(txn)[0].values():
             if mop.value is not None:
                 reads += 1
-                if not writers.get((mop.key, mop.value), set()) - {txn.begun.index}:
+                if not writers.get((mop.key, mop.value), set()) - {txn.invocation.index}:
                     bad_reads.append((txn, mop))
     if not bad_reads:
         return []
@@ -161,17 +163,19 @@ def _unwritten(history: Transactions) -> list[Finding]:
     text = (
         f"Process {txn.op.process}'s transaction {at(txn.op)} read {show(mop.value)} in key "
         f"{show(mop.key)}, but no other transaction wrote this value"
-        f"{mistyped(mop.value, writers, mop.key)} (such reads: {len(bad_reads):,} of {reads:,})."
+        f"{type_change_note(mop.value, writers, mop.key)} "
+        f"(such reads: {len(bad_reads):,} of {reads:,})."
     )
     return [warning(text, txn.op)]
 
 
 def _nil_then_value(history: Transactions) -> list[Finding]:
-    """Warns of the first transaction that read nil in a key, and then a value of another one."""
+    """Warns of the first transaction that read nil in a key, then a value it did not write."""
     for txn in history.oks:
         state: dict[Key, Value] = {}
         for mop in txn.mops:
-            if mop.f == "r" and mop.key in state and state[mop.key] is None is not mop.value:
+            was_nil = mop.key in state and state[mop.key] is None
+            if mop.f == "r" and was_nil and mop.value is not None:
                 text = (
                     f"Process {txn.op.process}'s transaction {at(txn.op)} read nil in key "
                     f"{show(mop.key)}, and then {show(mop.value)}, though it did not write the key."
@@ -181,29 +185,34 @@ def _nil_then_value(history: Transactions) -> list[Finding]:
     return []
 
 
-def _staleness(history: Transactions) -> Iterator[Finding]:
-    """Warns of reads of a value that another one had replaced before the transaction began."""
+def _stale_reads(history: Transactions) -> Iterator[Finding]:
+    """Warns of reads of a value that was overwritten before the reading transaction began."""
     writes: dict[Key, list[Txn]] = defaultdict(list)  # in the order of their ends
     writer: dict[tuple[Key, Value], Txn] = {}
     for txn in sorted(history.oks, key=lambda txn: txn.op.index):
-        for mop in external(txn)[1].values():
+        for mop in external_mops(txn)[1].values():
             writes[mop.key].append(txn)
             writer[mop.key, mop.value] = txn
     # By key: the end of each write, and the write that began last among those ended by then.
     ends = {key: [txn.op.index for txn in txns] for key, txns in writes.items()}
-    last = {key: [*accumulate(txns, lambda *both: max(both, key=lambda txn: txn.begun.index))]
-            for key, txns in writes.items()}  # fmt: skip
-    stale_reads = [
-        (txn, mop, after) for txn in history.oks for mop in external(txn)[0].values()
-        if (first := writer.get((mop.key, mop.value)))
-        if (place := bisect(ends[mop.key], txn.begun.index))
-        if (after := last[mop.key][place - 1]).begun.index > first.op.index
-    ]  # fmt: skip
+    began_last = partial(max, key=lambda txn: txn.invocation.index)
+    latest = {key: [*accumulate(txns, began_last)] for key, txns in writes.items()}
+    stale_reads = []
+    for txn in history.oks:
+        for mop in external_mops(txn)[0].values():
+            source = writer.get((mop.key, mop.value))
+            if source is None:
+                continue
+            ended_count = bisect(ends[mop.key], txn.invocation.index)
+            if ended_count:
+                after = latest[mop.key][ended_count - 1]
+                if after.invocation.index > source.op.index:
+                    stale_reads.append((txn, mop, after))
     for txn, mop, after in stale_reads[:1]:
         yield warning(
-            f"Process {txn.op.process}'s transaction {at(txn.begun)} read {show(mop.value)} in key "
-            f"{show(mop.key)}, but process {after.op.process} had replaced this value by "
-            f"{show(external(after)[1][mop.key].value)} {at(after.op)} "
+            f"Process {txn.op.process}'s transaction {at(txn.invocation)} read {show(mop.value)} "
+            f"in key {show(mop.key)}, but process {after.op.process} had replaced this value by "
+            f"{show(external_mops(after)[1][mop.key].value)} {at(after.op)} "
             f"(such reads: {len(stale_reads):,}).",
             txn.op, after.op,
         )  # fmt: skip
@@ -214,11 +223,11 @@ def _always_nil(history: Transactions) -> list[Finding]:
     first_writes: dict[Key, int] = {}  # index at which the first write was acknowledged
     late_reads = 0  # reads that began after a write
     for txn in history.oks:
-        reads, writes = external(txn)
+        reads, writes = external_mops(txn)
         if any(mop.value is not None for mop in reads.values()):
             return []
-        if txn.begun is not txn.op:
-            start = txn.begun.index
+        if txn.invocation is not txn.op:
+            start = txn.invocation.index
             late_reads += sum(first_writes.get(key, txn.op.index) < start for key in reads)
         for key in writes:
             first_writes.setdefault(key, txn.op.index)

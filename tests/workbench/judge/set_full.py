@@ -34,8 +34,18 @@ from ..clock import MILLISECOND
 from ..files.edn import Keyword, identity, keyed
 from ..files.finding import Finding
 from ..files.history import HistoryError, Op, Pair, by_key, clients, paired, show, to_map
-from .clojure import in_order
-from .verdict import Results, Verdict, at, merge, missing, mistyped, original, reason, warning
+from .clojure import clojure_sorted
+from .verdict import (
+    Results,
+    Verdict,
+    at,
+    merge,
+    missing,
+    original_integer,
+    reason,
+    type_change_note,
+    warning,
+)
 
 ADD_OPERATIONS = ("add", "broadcast")
 QUANTILES = (0, 0.5, 0.95, 0.99, 1)
@@ -48,7 +58,7 @@ class Element:
 
     value: Any
     add: Op  # the invocation of its add
-    known: Op | None = None  # completion that first proves it
+    known: Op | None = None  # the first completion that proves that the element was added
     last_present: Pair | None = None  # the last read that shows it
     last_absent: Pair | None = None  # the last read that lacks it
 
@@ -63,7 +73,7 @@ class Element:
 
     @property
     def latency(self) -> int:
-        """The ms from the time it was known to the last read that proves its outcome."""
+        """The ms from the time the element was known to the last read that proves its outcome."""
         last = self.last_absent if self.outcome == "stable" else self.last_present
         if last is None or self.known is None:
             return 0
@@ -116,7 +126,7 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
     _find_last(elements, reads)
 
     by_outcome: dict[str, list[Element]] = {"stable": [], "lost": [], "never-read": []}
-    for element in in_order(elements.values(), key=lambda element: element.value):
+    for element in clojure_sorted(elements.values(), key=lambda element: element.value):
         by_outcome[element.outcome].append(element)
     stable, lost = by_outcome["stable"], by_outcome["lost"]
     by_outcome["stale"] = [element for element in stable if element.latency > 0]
@@ -131,11 +141,14 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
     for name in ("stable", "lost"):
         if by_outcome[name]:
             entries[f"{name}-latencies"] = _quantiles(by_outcome[name])
-    valid = False if lost else True if stable else None
-    findings, changed = _overlooked(events, bool(valid))
+    valid: bool | None = not lost
+    if not lost and not stable:
+        valid = None
+    findings, changed = _overlooked_faults(events, bool(valid))
     lost = [element for element in lost if identity(element.value) not in changed]
-    findings += _late_element([*elements.values()], reads) if valid else []
-    findings += [_lost(element) for element in lost[-1:]]
+    if valid:
+        findings += _late_element([*elements.values()], reads)
+    findings += [_explain_loss(element) for element in lost[-1:]]
     if len(lost) > 1:
         findings.append(missing(f"{len(lost):,} elements are missing."))
     if valid is None:
@@ -160,14 +173,14 @@ def _find_known(elements: dict[Any, Element], oks: Sequence[Pair]) -> None:
                 unknown.discard(name)
 
 
-def _overlooked(events: Sequence[Op], valid: bool) -> tuple[list[Finding], set[int | None]]:
+def _overlooked_faults(events: Sequence[Op], valid: bool) -> tuple[list[Finding], set[int | None]]:
     """Finds the faults that Jepsen's checker overlooks.
 
-    Returns them, and the integers that came back with another type. The first of these is the
-    reason if the history is not valid.
+    Returns the findings, and the integers that were read back with another type. If the history is
+    not valid, the first such change of type is a reason, not a warning.
     """
     added = set[Any]()
-    foreign: dict[Any, Finding] = {}
+    unexpected: dict[Any, Finding] = {}
     repeated: list[Finding] = []
     for op in events:
         if op.type == "invoke" and op.f in ADD_OPERATIONS:
@@ -179,22 +192,25 @@ def _overlooked(events: Sequence[Op], valid: bool) -> tuple[list[Finding], set[i
             if len(distinct) < len(names) and not repeated:  # the other reads are like this one
                 name, count = Counter(names).most_common(1)[0]
                 repeated = [warning(f"{where} {show(name)} at {count} places.", op)]
-            for name in sorted(distinct - added - foreign.keys(), key=names.index):
-                slip = mistyped(name, added)
-                text = f"{where} {show(name)}, but nobody had added it{slip}."
-                foreign[name] = warning(text, op)
-    changed = {name: finding for name, finding in foreign.items() if mistyped(name, added)}
-    others = [finding for name, finding in foreign.items() if name not in changed]
+            for name in sorted(distinct - added - unexpected.keys(), key=names.index):
+                note = type_change_note(name, added)
+                text = f"{where} {show(name)}, but nobody had added it{note}."
+                unexpected[name] = warning(text, op)
+    changed = {
+        name: finding for name, finding in unexpected.items() if type_change_note(name, added)
+    }
+    others = [finding for name, finding in unexpected.items() if name not in changed]
     severity = "warning" if valid else "reason"
     cause = [replace(finding, severity=severity) for finding in [*changed.values()][:1]]
-    return [*cause, *repeated, *others], {*map(original, changed)}
+    return [*cause, *repeated, *others], {*map(original_integer, changed)}
 
 
 def _late_element(elements: Sequence[Element], reads: Sequence[Pair]) -> Iterator[Finding]:
     """Finds a final read that lacks an element, though a later one shows it."""
-    for read, start in reads if any(start.extra("final?") for _, start in reads) else ():
+    final_reads = [(read, start) for read, start in reads if start.extra("final?")]
+    for read, start in final_reads:
         names = {*_identities(read)}
-        for element in elements if start.extra("final?") else ():
+        for element in elements:
             known = element.known
             if known and known.index < start.index and identity(element.value) not in names:
                 text = (
@@ -245,7 +261,7 @@ def _quantiles(elements: Sequence[Element]) -> dict[Any, int]:
     return {point: ordered[min(last, int(len(ordered) * point))] for point in QUANTILES}
 
 
-def _lost(element: Element) -> Finding:
+def _explain_loss(element: Element) -> Finding:
     """Tells how an element was lost."""
     known, absent, present = element.known, element.last_absent, element.last_present
     assert known and absent

@@ -9,9 +9,9 @@ from typing import Any
 
 from ..files.edn import identity
 from ..files.history import HistoryError, Op, clients, paired
-from ..files.history import show as shorter
+from ..files.history import show as show_value
 
-show = partial(shorter, length=120)
+show = partial(show_value, length=120)
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,7 @@ class Mop:
     value: Any  # None for an unknown result, and for a read of nothing
 
     @property
-    def shown(self) -> tuple[Any, ...]:
+    def values_read(self) -> tuple[Any, ...]:
         """The values that a read shows."""
         return self.value if isinstance(self.value, tuple) else (self.value,)
 
@@ -37,7 +37,7 @@ class Txn:
 
     op: Op
     mops: tuple[Mop, ...]
-    begun: Op  # the invocation
+    invocation: Op
 
     @property
     def ok(self) -> bool:
@@ -69,7 +69,7 @@ class Transactions:
         return {(mop.key, mop.value): txn for txn in txns for mop in txn.mops if mop.f == write}
 
 
-def external(txn: Txn) -> tuple[dict[Any, Mop], dict[Any, Mop]]:
+def external_mops(txn: Txn) -> tuple[dict[Any, Mop], dict[Any, Mop]]:
     """Returns the reads and writes of a transaction that others can notice, by key.
 
     These are the read of a key if it comes first, and the last write.
@@ -93,8 +93,8 @@ def transactions(ops: Iterable[Op], fs: Sequence[str]) -> Transactions:
     for op in events:
         start = invocations.get(op.index, op)
         # In a log, the error of a transaction may stand in the place of its value.
-        lost = op.type in ("fail", "info") and not isinstance(op.value, list)
-        txn = Txn(op, tuple(_mops(start if lost else op, fs)), start)
+        lacks_value = op.type in ("fail", "info") and not isinstance(op.value, list)
+        txn = Txn(op, tuple(_mops(start if lacks_value else op, fs)), start)
         history.events.append(txn)
         if op.type == "fail":
             history.failed.append(txn)

@@ -14,7 +14,7 @@ from typing import Any
 from ..files.edn import identity
 from ..files.finding import Finding
 from ..files.history import Op, show
-from .clojure import compare, in_order
+from .clojure import clojure_sorted, compare
 from .verdict import Verdict, at, reason
 
 MAX_DUPLICATES_LISTED = 48
@@ -29,7 +29,7 @@ def check(ops: Sequence[Op]) -> Verdict:
         owners.setdefault(identity(op.value), []).append(op)
     duplicated = [group for group in owners.values() if len(group) > 1]
     valid: bool | None = not duplicated
-    why = [*map(_why, duplicated)]
+    why = [*map(_explain_duplicate, duplicated)]
     try:
         span = _range([op.value for op in acknowledged])
     except TypeError as error:
@@ -37,7 +37,7 @@ def check(ops: Sequence[Op]) -> Verdict:
         text = f"{error}, so the real checker crashes on these ids. {MIXED_IDS_REMEDY}"
         why.insert(0, reason(text))
     worst = sorted(duplicated, key=len, reverse=True)[:MAX_DUPLICATES_LISTED]
-    worst = in_order(worst, key=lambda group: group[0].value)
+    worst = clojure_sorted(worst, key=lambda group: group[0].value)
     entries = {
         "attempted-count": sum(op.type == "invoke" for op in generated),
         "acknowledged-count": len(acknowledged),
@@ -55,7 +55,7 @@ def _range(ids: list[Any]) -> list[Any]:
     return [min(present, key=key), max(present, key=key)] if present else [None, None]
 
 
-def _why(completions: list[Op]) -> Finding:
+def _explain_duplicate(completions: list[Op]) -> Finding:
     owners = " and ".join(f"process {op.process} {at(op)}" for op in completions[:2])
     text = f"The id {show(completions[0].value)} is not unique: {owners} received it."
     return reason(text, *completions[:2])

@@ -50,7 +50,7 @@ class Verdict:
         cls, valid: bool | None, entries: Mapping[str, Any], findings: Sequence[Finding] = (),
         files: dict[str, str] | None = None,
     ) -> Verdict:  # fmt: skip
-        """Makes a verdict whose results are these entries, and the first sentences if any."""
+        """Makes a verdict. Its results hold the entries and a few examples of the findings."""
         results = keyed({"valid?": UNKNOWN if valid is None else valid, **entries})
         selection: list[Finding] = []
         for severity, name in ("reason", "why"), ("warning", "warnings"):
@@ -90,24 +90,26 @@ class Verdict:
 
 
 def reason(text: str, *events: Op) -> Finding:
-    """Says why a history is invalid or unknown, and which events show it."""
+    """Returns a finding on why a history is invalid or unknown, with the events as evidence."""
     return Finding(text, severity="reason", operations=tuple(op.index for op in events))
 
 
 def missing(text: str, *events: Op) -> Finding:
-    """Says what a history lacks. If the run had gone on, it might have come."""
+    """Returns a reason about missing data, which a longer run might still have shown."""
     return replace(reason(text, *events), missing=True)
 
 
 def warning(text: str, *events: Op) -> Finding:
-    """Tells of a fault that leaves the history valid."""
+    """Returns a finding on a fault that leaves the history valid."""
     return replace(reason(text, *events), severity="warning")
 
 
 def merge(verdicts: Iterable[Any]) -> bool | None:
     """Combines verdicts: False if one is False, True if all are True, else None for unknown."""
     values = set(verdicts)
-    return False if False in values else True if values <= {True} else None
+    if False in values:
+        return False
+    return True if values <= {True} else None
 
 
 def get(results: Any, *names: Any) -> Any:
@@ -144,28 +146,27 @@ def invalid_parts(results: Results, path: str = "") -> Iterator[str]:
         yield f"{path.strip() or 'results'}: {shorten(', '.join(entries), MAX_ALL_ENTRIES_CHARS)}"
 
 
-def mistyped(value: Any, written: Container[Any], *key: Any) -> str:
-    """Completes a sentence on a value that nobody wrote, if somebody wrote it as an integer.
+def type_change_note(value: Any, written: Container[Any], *key: Any) -> str:
+    """Returns a clause saying that a value was written as an integer; "" if it was not.
 
     Some languages turn integers into strings, for example as keys of an object, or into floats.
-    `value` is an identity. `written` has values or, with a key, pairs of a key and a value. Returns
-    "" if the sentence is complete.
+    `value` is an identity. `written` has values or, with a key, pairs of a key and a value.
     """
-    number = original(value)
-    if number is None or ((*key, number) if key else number) not in written:
+    number = original_integer(value)
+    write = (*key, number) if key else number
+    if number is None or write not in written:
         return ""
     kind = "string" if isinstance(value, str) else "float"
     return f": it was the integer {number}, and has become a {kind}"
 
 
-def original(value: Any) -> int | None:
+def original_integer(value: Any) -> int | None:
     """Returns the integer that a string or a float may have been. `value` is an identity."""
     match = re.fullmatch(r"([0-9]{1,18})(\.0)?", str(value))
     return int(match[1]) if match and isinstance(value, str | Symbol) else None
 
 
 def at(op: Op | Operation) -> str:
-    """Gives an event's time, if the history has times, and its index. Operations count from their
-    invocation."""
+    """Formats the index and any time of an event, or of an operation's invocation."""
     time, index = (op.time, op.index) if isinstance(op, Op) else (op.start, op.start_index)
     return f"at {time / SECOND:.3f} s (event {index})" if time else f"at event {index}"

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count
 
-from ..clock import chance, now
+from ..clock import hashed_random, now
 from ..files.journal import Message
 
 Receive = Callable[[Message], object]  # returns False if the receiver is dead
@@ -150,12 +150,12 @@ class Network:
         last_moment, draws = self._last.get(link, (0, 0))
         draws = draws + 1 if last_moment == moment else 0
         self._last[link] = moment, draws
-        return chance(self._seed, link, moment, draws)
+        return hashed_random(self._seed, link, moment, draws)
 
     def _distance(self, message: Message) -> float:
         """Returns the factor of the latency between two servers, the same in both directions."""
         ends = sorted((message["src"], message["dest"]))
-        return FARTHEST * chance(self._seed, "distance", *ends) if self._is_uneven else 1.0
+        return FARTHEST * hashed_random(self._seed, "distance", *ends) if self._is_uneven else 1.0
 
     def _queue(self, message: Message) -> None:
         due = now()

@@ -15,9 +15,9 @@ from ..clock import (
     Broken,
     Interrupted,
     Tasks,
-    dice,
     interruptible,
     now,
+    seeded_rng,
     until,
 )  # fmt: skip
 from ..files.history import Op
@@ -53,7 +53,7 @@ class Run:
     ) -> None:  # fmt: skip
         self.record, self.options = record, record.options
         self.console, self._beside = console or Console(is_quiet=True), beside
-        self.workload = record.workload(dice(self.options.seed, "workload"), self.options)
+        self.workload = record.workload(seeded_rng(self.options.seed, "workload"), self.options)
         self._clients: dict[int, Client] = {}  # by thread; opened by its first operation
         self._stale: dict[int, str] = {}  # by thread: why its client must be replaced
         self._workers = [Worker(n, n) for n in range(self.options.concurrency)]
@@ -100,10 +100,10 @@ class Run:
         self.cluster = Cluster(
             self.record, self.network, self.advice, self.tasks, self.console, self._on_timeout
         )
-        self.services = Services(dice(seed, "services"))
+        self.services = Services(seeded_rng(seed, "services"))
         connect(self.services, self.network)
         self.nemesis = Nemesis(
-            self.cluster, dice(seed, "nemesis"), partial(self._note, "nemesis", "info"),
+            self.cluster, seeded_rng(seed, "nemesis"), partial(self._note, "nemesis", "info"),
             options.nemesis_interval, options.partition_kinds,
             options.kill_targets, {"loss": options.loss, "duplicate": options.duplicate},
         )  # fmt: skip
@@ -172,7 +172,7 @@ class Run:
         In Maelstrom, requests overlap by chance, and only then a race between nodes shows. Here a
         third of the operations start together, one on each client if there are enough slots.
         """
-        rng, slot, rate = dice(self.options.seed, "schedule"), now(), self.options.rate
+        rng, slot, rate = seeded_rng(self.options.seed, "schedule"), now(), self.options.rate
         groups = len(self._workers) // self.workload.threads_per_node
         burst = max(1, min(groups, int(rate * TOGETHER)))
         while rate:

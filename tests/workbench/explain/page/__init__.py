@@ -29,7 +29,7 @@ from ..summary import table
 from . import charts
 from .charts import seconds
 from .diagram import CLIENTS_LANE, diagram
-from .window import LogLine, Window, natural
+from .window import LogLine, Window, natural_key
 
 FILE_NAME = "report.html"
 MAX_REASON_CHARS = 4_000
@@ -107,8 +107,8 @@ def document(title: str, body: str) -> str:
 
 def _verdict(record: Record, title: str) -> Iterator[str]:
     word = VERDICT_WORDS[record.valid]
-    is_odd = record.valid and (record.folder / store.SMALL_RUN_FOLDER).exists()
-    caveat = ", but a small run fails" if is_odd else ""
+    only_small_run_fails = record.valid and (record.folder / store.SMALL_RUN_FOLDER).exists()
+    caveat = ", but a small run fails" if only_small_run_fails else ""
     badge = tag("b", word + caveat, class_="unknown" if caveat else word)
     yield tag("h1", f"{badge} {escape(title)}")
     if command := store.command(record.folder):
@@ -144,14 +144,14 @@ def _small_run(record: Record) -> Iterator[str]:
         return
     yield tag("h2", f"A small run that {'' if record.valid else 'also '}fails")
     yield tag("p", escape(contradiction.sentence(small_run)), style="white-space: pre-line")
-    yield _failure(Window(small_run, []))
+    yield _failure_diagram(Window(small_run, []))
     yield tag("p", tag("code", escape(store.command(folder))), class_="note")
 
 
-def _failure(window: Window) -> str:
-    """Draws how a run failed, without what its nodes repeat.
+def _failure_diagram(window: Window) -> str:
+    """Draws the messages of a failed run, without repeated ones.
 
-    If there are many messages, it draws those that have most in common with the contradiction.
+    Of many messages, keeps those that have most in common with the contradiction.
     """
     record = window.record
     exchanges, marked_ids = chosen(record), contradiction.message_ids(record)
@@ -217,8 +217,8 @@ def _row(kind: str, cells: list[str]) -> str:
 
 def _overview(window: Window) -> Iterator[str]:
     if window.end > window.start and (overview := charts.overview(window)).height:
-        times = f" from {seconds(window.start)} to {seconds(window.end)}"
-        yield tag("h2", f"What happened{times * (not window.is_whole)}")
+        span = "" if window.is_whole else f" from {seconds(window.start)} to {seconds(window.end)}"
+        yield tag("h2", f"What happened{span}")
         yield overview.legend() + overview.svg(window.faults)
         name = "/".join(window.record.folder.resolve().parts[-3:])
         moment = (window.moment or window.start) / SECOND
@@ -232,7 +232,7 @@ def _traffic(window: Window) -> Iterator[str]:
     can_weigh = len(record.messages) <= MAX_MESSAGES_WEIGHED
     if window.is_whole and contradiction.indices(record) and can_weigh:
         yield tag("h2", "The messages that have most to do with the first reason")
-        yield _failure(window)
+        yield _failure_diagram(window)
     elif times := [message.sent for message in window.drawn_messages]:
         yield tag("h2", escape(f"Messages from {seconds(times[0])} to {seconds(times[-1])}"))
         yield diagram(window.drawn_messages, window.log_lines(window.drawn_messages))
@@ -257,10 +257,10 @@ def _files(folder: Path) -> Iterator[str]:
     for entry in entries:
         if entry.is_dir():
             names = [str(path) for path in entry.rglob("*") if path.is_file()]
-            paths = [entry, *map(Path, sorted(names, key=natural)[:MAX_LINKS_PER_FOLDER])]
+            paths = [entry, *map(Path, sorted(names, key=natural_key)[:MAX_LINKS_PER_FOLDER])]
             yield tag("p", " ".join(_link(folder, path) for path in paths))
 
 
 def _link(folder: Path, path: Path) -> str:
-    name = str(path.relative_to(folder)) + "/" * path.is_dir()
+    name = str(path.relative_to(folder)) + ("/" if path.is_dir() else "")
     return tag("a", escape(name), href=quote(name))

@@ -15,7 +15,7 @@ from html import escape
 from ...clock import MILLISECOND, SECOND, milliseconds
 from ...files import edn
 from ...files.history import OUTCOME_WORDS, Operation, shorten
-from ...judge.drawing import hint, tag
+from ...judge.drawing import svg_title, tag
 from .window import Fault, Window
 
 SAMPLE_SIZE = 500  # operations of a type in its sample, and among its slowest ones
@@ -47,7 +47,7 @@ class Chart:
     def row(self, label: str, height: int, tooltip: str = "") -> int:
         """Makes room for a row, and returns its top."""
         top, self.height = self.height, self.height + height
-        text = escape(label) + (hint(tooltip) if tooltip else "")
+        text = escape(label) + (svg_title(tooltip) if tooltip else "")
         self.parts.append(tag("text", text, x=-8, y=top + height / 2 + 4, text_anchor="end"))
         return top
 
@@ -59,7 +59,7 @@ class Chart:
         self.kinds.setdefault(kind.split()[0])
         x, width = self.x(start), max(round(self.x(end) - self.x(start), 2), 0.15)
         place = {"x": f"{x}%", "y": top, "width": f"{width}%", "height": height}
-        self.parts.append(tag("rect", hint(tooltip), **place, class_=kind))
+        self.parts.append(tag("rect", svg_title(tooltip), **place, class_=kind))
         if label and width >= MIN_LABELLED_BAR_PERCENT:
             middle = f"{x + width / 2:.2f}%"
             text = tag("text", escape(label), x=middle, y=top + height / 2 + 4, class_="on")
@@ -111,7 +111,7 @@ def overview(window: Window) -> Chart:
     if window.faults:
         chart.height += 10
     _roles(chart, window)
-    if window.life:
+    if window.role_spans:
         chart.height += 10
     if window.operations:
         _latencies(chart, window)
@@ -120,10 +120,10 @@ def overview(window: Window) -> Chart:
 
 
 def _roles(chart: Chart, window: Window) -> None:
-    nodes = dict.fromkeys(span.node for span in window.life)
+    nodes = dict.fromkeys(span.node for span in window.role_spans)
     height = 24 if len(nodes) < 10 else 14
     tops = {node: chart.row(node, height) for node in nodes}
-    spans = nlargest(MAX_ROLE_SPANS, window.life, key=lambda span: span.end - span.start)
+    spans = nlargest(MAX_ROLE_SPANS, window.role_spans, key=lambda span: span.end - span.start)
     for node, start, end, (state, term, reason) in spans:
         tooltip = f"{node} from {seconds(start)} to {seconds(end)}: {state}"
         if reason:
@@ -159,7 +159,7 @@ def _latencies(chart: Chart, window: Window) -> None:
     for op in _operations_to_draw(window):
         place = {"cx": f"{chart.x(op.start)}%", "cy": y(op.latency), "r": 2.2}
         chart.kinds.setdefault(op.type)
-        chart.parts.append(tag("circle", hint(_tooltip(op)), **place, class_=op.type))
+        chart.parts.append(tag("circle", svg_title(_tooltip(op)), **place, class_=op.type))
 
 
 def _rate(chart: Chart, ops: Iterable[Operation]) -> None:

@@ -17,11 +17,11 @@ from types import MappingProxyType
 from ...files import node_log
 from ...files.history import shorten
 from ...files.journal import Sent
-from ...judge.drawing import hint, tag
+from ...judge.drawing import svg_title, tag
 from ..listing import MARK
 from ..listing.wording import IDS
 from .charts import seconds
-from .window import LOG_RESOLUTION_NS, LogLine, natural
+from .window import LOG_RESOLUTION_NS, LogLine, natural_key
 
 ROW_HEIGHT, HEADER_HEIGHT = 20, 26  # pixels
 LABEL_OFFSET = 6  # pixels above a line, so that the label's background does not cover the line
@@ -51,7 +51,7 @@ def diagram(
     """Draws these messages, and what nodes wrote. Some may be marked or have remarks, by id."""
     names = {lane(name) for message in messages for name in (message.src, message.dest)}
     names |= {line.node for line in log_lines}
-    order = sorted(names, key=lambda name: (name != CLIENTS_LANE, natural(name)))
+    order = sorted(names, key=lambda name: (name != CLIENTS_LANE, natural_key(name)))
     columns = {name: (place + 0.5) * 100 / len(order) for place, name in enumerate(order)}
     places = [_place(line, number, messages) for number, line in enumerate(log_lines, 2)]
     rows = _rows(messages, places)
@@ -71,12 +71,13 @@ def diagram(
     for message in messages:
         x1, x2 = columns[lane(message.src)], columns[lane(message.dest)]
         y1 = _row_y(rows[message.sent, message.id, 0])
-        tooltip, colour = hint(_tooltip(message)), " marked" * (message.id in marked_ids)
+        tooltip = svg_title(_tooltip(message))
+        colour = " marked" if message.id in marked_ids else ""
         for time in message.received:
             y2 = _row_y(rows[time, message.id, 1])
             parts.append(_line(x1, y1, x2, y2, f"arrow{colour}", "tip", tooltip))
         if not message.received:
-            gap = 30 / len(order)  # it ends before its receiver's column, and beside any other
+            gap = 30 / len(order)  # a lost message's line ends between two columns
             x = x2 - gap if x1 < x2 else x2 + gap
             y = y1 + ROW_HEIGHT / 2
             parts.append(_line(x1, y1, x, y, f"arrow lost{colour}", "lost", tooltip))
@@ -85,7 +86,7 @@ def diagram(
                 "text", escape(message.lost), x=f"{x:.2f}%", dx=side, y=y + 4,
                 text_anchor=anchor, class_="label wide",
             ))  # fmt: skip
-        if y1 not in labelled_ys:  # a row may have the same message to others
+        if y1 not in labelled_ys:  # copies of a message share a row and a label
             mark = f"{MARK} " if message.id in marked_ids else ""
             remark = remarks.get(message.id, "")
             labels.append(_label(message, x1, x2, y1, tooltip, mark, remark))
@@ -93,7 +94,7 @@ def diagram(
     for line, event in zip(log_lines, places, strict=True):
         text = line.text.removeprefix(node_log.MARK_PREFIX).removeprefix(line.node).lstrip(": ")
         text = DATE_PREFIX.sub("", text)
-        tooltip = hint(f"{line.node} at {seconds(line.time)}\n{line.text}")
+        tooltip = svg_title(f"{line.node} at {seconds(line.time)}\n{line.text}")
         x = columns[line.node]
         labels.append(tag(
             "text", escape(shorten(text, MAX_LOG_LINE_CHARS)) + tooltip, x=f"{x:.2f}%",
@@ -131,9 +132,9 @@ def _rows(messages: Sequence[Sent], places: Sequence[Event]) -> dict[Event, int]
 
     def has_copy(id: float, other_id: float) -> bool:
         first, second = by_id.get(int(other_id)), by_id[int(id)]
-        return first is not None and first.src == second.src and first.dest != second.dest and (
-            IDS.sub("", first.body) == IDS.sub("", second.body)
-        )  # fmt: skip
+        if first is None or first.src != second.src or first.dest == second.dest:
+            return False
+        return IDS.sub("", first.body) == IDS.sub("", second.body)
 
     events = {(message.sent, message.id, 0) for message in messages}
     events |= {(time, message.id, 1) for message in messages for time in message.received}
@@ -163,7 +164,7 @@ def _label(
     client_names = "".join(f"{name} " for name in ends if lane(name) == CLIENTS_LANE)
     name = mark + client_names + message.type
     is_rightward = x1 < x2
-    if not is_rightward and len(name) > x1 * DIAGRAM_WIDTH_CHARS / 100:  # the time stands there
+    if not is_rightward and len(name) > x1 * DIAGRAM_WIDTH_CHARS / 100:  # would cover the times
         x1, is_rightward = x2, True
     free_percent = 100 - x1 if is_rightward else x1
     room = min(MAX_BODY_CHARS, int(free_percent * DIAGRAM_WIDTH_CHARS / 100) - len(name))

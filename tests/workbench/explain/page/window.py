@@ -25,8 +25,8 @@ MAX_LOG_LINES = 50  # drawn between the messages
 # Other names that nemeses give to the ends of a fault, besides start-X and stop-X.
 FAULT_STARTED_BY = {"kill": "kill", "pause": "pause"}
 FAULT_ENDED_BY = {"start": "kill", "resume": "pause"}
-# The first start, lines that repeat a message, as those of Maelstrom's libraries, and what stands
-# below an error. Only the first brace counts: to search from each of thousands takes minutes.
+# Matches a node's first start, messages logged by Maelstrom's libraries, and stack frames. Only a
+# line's first brace is tried, because a search from each of thousands of braces takes minutes.
 SKIPPED_LOG_LINE = re.compile(r': start 1$|^[^{]*\{.*"dest":.*\}|\b(Received|Sending|Sent):? \{|'
                               r"^\s|^\W+$|^goroutine \d|^created by |"
                               r"\((0x[\da-f, x]*|\.\.\.)\)$")
@@ -67,12 +67,13 @@ class Window:
         except ValueError as error:  # an operation has an end, but no beginning
             self.operations, record.faulty["history.edn"] = [], str(error)
         self.faults: list[Fault] = self._within(faults(record.history, until))
-        self.life: list[life.Span] = []
-        self.logs = sorted(record.folder.glob("node-logs/*.log"), key=lambda log: natural(log.stem))
+        self.role_spans: list[life.Span] = []
+        logs = record.folder.glob("node-logs/*.log")
+        self.logs = sorted(logs, key=lambda log: natural_key(log.stem))
         for log in self.logs:
             spans = [*life.spans(log, until)]
             if any(span.state.name != life.SILENT for span in spans):
-                self.life += self._within(spans)
+                self.role_spans += self._within(spans)
         self.drawn_messages = self._messages_to_draw()
         ids = {id for finding in findings[:MAX_FINDINGS_DRAWN]
                for id in finding.messages[:MAX_MESSAGES_DRAWN]}  # fmt: skip
@@ -96,7 +97,8 @@ class Window:
     def moment(self) -> int | None:
         """The time of the first event that the findings name; None if they name none."""
         times = [finding.time for finding in self.findings if finding.time is not None]
-        return next(iter([*times, *(op.start for op in self.named_operations)]), None)
+        times += [op.start for op in self.named_operations]
+        return times[0] if times else None
 
     def _messages_to_draw(self) -> Sequence[Sent]:
         """Returns the messages around the first reason, or the first ones; all if they are few.
@@ -136,7 +138,7 @@ class Window:
         return sorted(log_lines, key=lambda line: line.time)[:MAX_LOG_LINES]
 
 
-def natural(name: str) -> tuple[int, str]:
+def natural_key(name: str) -> tuple[int, str]:
     """Returns a sort key that puts n2 before n10."""
     return len(name), name
 
@@ -148,10 +150,13 @@ def faults(events: Iterable[Op], until: int) -> Iterator[Fault]:
         if op.process != "nemesis":
             continue
         verb, _, name = op.f.partition("-")
-        if name := FAULT_STARTED_BY.get(op.f) or (name if verb == "start" else ""):
-            open_faults[name] = open_faults.get(name, (op.time, None))[0], op.value
-        elif (name := FAULT_ENDED_BY.get(op.f) or op.f.partition("-")[2]) in open_faults:
-            start, value = open_faults.pop(name)
-            yield Fault(start, op.time, name, edn.dumps(value))
+        started = FAULT_STARTED_BY.get(op.f, name if verb == "start" else "")
+        ended = FAULT_ENDED_BY.get(op.f, name)
+        if started:
+            start, _ = open_faults.get(started, (op.time, None))
+            open_faults[started] = start, op.value
+        elif ended in open_faults:
+            start, value = open_faults.pop(ended)
+            yield Fault(start, op.time, ended, edn.dumps(value))
     for name, (start, value) in open_faults.items():
         yield Fault(start, until, name, edn.dumps(value))

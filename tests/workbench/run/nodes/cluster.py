@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from ...clock import Aborted, Tasks, dice
+from ...clock import Aborted, Tasks, seeded_rng
 from ...files import life
 from ...files.journal import Message
 from ...files.node_log import NodeLog
@@ -73,7 +73,7 @@ class Cluster:
 
         async def start_late() -> None:
             if others:
-                await asyncio.sleep(dice(self._options.seed, "start").uniform(0, LATE))
+                await asyncio.sleep(seeded_rng(self._options.seed, "start").uniform(0, LATE))
             await self.restart(first)
 
         if self._guard:

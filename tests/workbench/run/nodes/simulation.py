@@ -26,7 +26,7 @@ from typing import Any, NoReturn
 import node as node_module
 from node import encode
 
-from ...clock import Aborted, Interrupted, dice, now
+from ...clock import Aborted, Interrupted, now, seeded_rng
 from ...files.journal import Message
 from ...files.node_log import NodeLog
 from ..options import Options
@@ -89,7 +89,7 @@ class SimulatedNode:
         self.node: VirtualNode | None = None  # that of the current process
         self._argv, self._options = argv, options
         self._on_stdout, self._on_stderr, self._peers = on_stdout, on_stderr, peers
-        self._random = dice(options.seed, f"machine {node_id}")
+        self._random = seeded_rng(options.seed, f"machine {node_id}")
         self._clock = Clock(self._random.uniform(0, MAX_OFFSET))
         self._databases: list[Database] = []
         self._outbox: list[bytes] = []
