@@ -410,7 +410,7 @@ def _last_change(link: Link | None) -> Operation | None:
 def _earlier_observer(link: Link | None, operation: Operation) -> Operation | None:
     """Returns an operation that saw the last change, and ended before `operation` began.
 
-    Returns None if the change itself had ended by then, and so needs no observer.
+    Returns None if the change itself had ended by then, and so needs no witness.
     """
     observers, write = list[Operation](), _last_change(link)
     while link:
