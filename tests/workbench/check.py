@@ -30,21 +30,21 @@ from typing import Any
 
 from .files import edn, store
 from .files.edn import Keyword
-from .files.history import HistoryError, Op, Recorded, by_key, clients, histories, operations
+from .files.history import HistoryError, Op, Recording, by_key, clients, histories, operations
 from .judge.consistency import model_name
 from .judge.linearizable import first_values
-from .judge.register import BUDGET, MISMATCHED, NOTHING, Assumptions
-from .judge.verdict import UNKNOWN, VALID, VERDICTS, Verdict, get, invalid_parts, merge, reason
+from .judge.register import CAS_MISMATCH, CAS_NO_EFFECT, DEFAULT_BUDGET, Assumptions
+from .judge.verdict import UNKNOWN, VALID, VERDICT_WORDS, Verdict, get, invalid_parts, merge, reason
 from .run.arguments import Parser, count, models
 from .run.console import Console
 from .run.workloads import DEFAULT_WORKLOAD, WORKLOADS, judge_history, matching_workloads
 from .run.workloads.workload import Settings
 
-VALUES_TRIED = 5  # first values of a register that are tried for an invalid history
-QUICK = 100_000  # configurations for each of them; most valid histories need fewer
-MEANINGS = {  # by value of --failed-cas
-    NOTHING: "a cas that failed without an error says only that it had no effect",
-    MISMATCHED: "a cas that failed without an error found another value",
+MAX_INITIAL_VALUES_TRIED = 5  # as the first value of a register, for an invalid history
+RECHECK_BUDGET = 100_000  # configurations for each further check; most valid histories need fewer
+FAILED_CAS_MEANINGS = {  # by value of --failed-cas
+    CAS_NO_EFFECT: "a cas that failed without an error says only that it had no effect",
+    CAS_MISMATCH: "a cas that failed without an error found another value",
 }
 EPILOG = """\
 For each history a line is printed: path (with :LINE in a file of several histories), verdict,
@@ -63,18 +63,18 @@ class CheckOptions:
     workload: str = ""  # "" for the one that the folder names, or else DEFAULT_WORKLOAD
     failed_cas: str = ""  # "" for the meaning that is usual in the history's form
     initial: Any = None  # a register's first value; None for an absent key
-    budget: int = BUDGET  # configurations for each key of lin-kv
+    budget: int = DEFAULT_BUDGET  # configurations for each key of lin-kv
     models: tuple[str, ...] = ()  # consistency models; () for those of the run's command
 
-    def settings(self, recorded: Recorded) -> Settings:
+    def settings(self, recording: Recording) -> Settings:
         """Returns the settings for a history. A run's command names its consistency models.
 
         The clients behind Jepsen's undated logs of etcd fail a cas only for a mismatch. In other
         histories any cas that had no effect may have failed, as Knossos assumes
         (knossos.history/complete).
         """
-        usual_meaning = MISMATCHED if recorded.is_undated_log else NOTHING
-        models_text = store.option(recorded.path.parent, "--consistency-models")
+        usual_meaning = CAS_MISMATCH if recording.is_undated_log else CAS_NO_EFFECT
+        models_text = store.option(recording.path.parent, "--consistency-models")
         recorded_models = models(models_text) if models_text else Settings.consistency_models
         return Settings(
             consistency_models=self.models or recorded_models,
@@ -99,7 +99,7 @@ class Judgement:
         warnings = [f"Warning: {warning}" for warning in self.verdict.warnings]
         text = "\n".join(["; ".join([headline, *self.notes]), *warnings])
         indented_text = "\n    ".join(line.strip() for line in text.splitlines())
-        return "\t".join([name, VERDICTS[self.verdict.valid], indented_text])
+        return "\t".join([name, VERDICT_WORDS[self.verdict.valid], indented_text])
 
     def to_json(self, path: Path) -> str:
         """Returns the line of --json."""
@@ -137,18 +137,18 @@ def judge_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[J
     results = _results(folder)
     interruption = get(results, "cut-short")
     cut_short = bool(interruption) and not get(interruption, "history-complete?")
-    for recorded in recordings:
+    for recording in recordings:
         try:
-            judgement = _judgement(recorded, name, options.settings(recorded), cut_short)
+            judgement = _judgement(recording, name, options.settings(recording), cut_short)
         except HistoryError as error:
-            judgement = Judgement(recorded.line, Verdict(None, {}, [reason(str(error))]))
+            judgement = Judgement(recording.line, Verdict(None, {}, [reason(str(error))]))
         if path.is_dir() and judgement.verdict.valid is not False:
             judgement = _with_results(results, judgement)
         yield judgement
 
 
-def _judgement(recorded: Recorded, name: str, settings: Settings, cut_short: bool) -> Judgement:
-    ops = recorded.ops()
+def _judgement(recording: Recording, name: str, settings: Settings, cut_short: bool) -> Judgement:
+    ops = recording.ops()
     if not name and DEFAULT_WORKLOAD not in (names := matching_workloads(ops)):
         if not names:
             known_kinds = [op.f for op in clients(ops) if matching_workloads([op])]
@@ -164,19 +164,21 @@ def _judgement(recorded: Recorded, name: str, settings: Settings, cut_short: boo
     if name not in WORKLOADS:
         raise HistoryError(f"there is no checker for the workload {name}")
     count = len(operations(clients(ops)))
-    summary = f"{count:,} operation{'s' * (count != 1)}"
+    summary = "1 operation" if count == 1 else f"{count:,} operations"
     verdict = judge_history(name, ops, settings, cut_short)
     notes = [
-        *_conditions(name, ops, settings, verdict.valid),
-        *_order(name, ops, settings, verdict.valid),
+        *_assumption_notes(name, ops, settings, verdict.valid),
+        *_time_order_notes(name, ops, settings, verdict.valid),
     ]
-    if verdict.valid and recorded.is_cut_off:
+    if verdict.valid and recording.is_cut_off:
         verdict = Verdict(None, {}, [reason("its last event is cut off, and was not judged")])
-    return Judgement(recorded.line, verdict, summary, notes)
+    return Judgement(recording.line, verdict, summary, notes)
 
 
-def _order(name: str, ops: list[Op], settings: Settings, valid: bool | None) -> Iterator[str]:
-    """Yields where the time goes back, if sorting the events by time would change the verdict.
+def _time_order_notes(
+    name: str, ops: list[Op], settings: Settings, valid: bool | None
+) -> Iterator[str]:
+    """Yields a note on a step back in time, if sorting by time would change the verdict.
 
     The order of a Jepsen history is right even where the times of two threads contradict it.
     """
@@ -184,14 +186,14 @@ def _order(name: str, ops: list[Op], settings: Settings, valid: bool | None) -> 
     if valid is None or not steps_back:
         return
     by_time = [replace(op, index=n) for n, op in enumerate(sorted(ops, key=lambda op: op.time))]
-    quick_settings = replace(settings, budget=min(QUICK, settings.budget))
+    quick_settings = replace(settings, budget=min(RECHECK_BUDGET, settings.budget))
     with suppress(HistoryError):  # a completion may come before its invocation
         if judge_history(name, by_time, quick_settings).valid is (not valid):
-            index, verdict = steps_back[0], VERDICTS[not valid]
+            index, verdict = steps_back[0], VERDICT_WORDS[not valid]
             yield f"the time goes back at event {index}: {verdict} if the events are sorted by time"
 
 
-def _conditions(
+def _assumption_notes(
     name: str, ops: list[Op], settings: Settings, valid: bool | None
 ) -> Iterator[str]:
     """Yields the other assumptions on registers that would change the verdict, as options."""
@@ -204,12 +206,13 @@ def _conditions(
         return judge_history(name, ops, variant).valid
 
     if any((op.type, op.f, op.error) == ("fail", "cas", None) for op in ops):
-        meaning = NOTHING if assumptions.failed_cas == MISMATCHED else MISMATCHED
+        meaning = CAS_NO_EFFECT if assumptions.failed_cas == CAS_MISMATCH else CAS_MISMATCH
         if verdict(replace(assumptions, failed_cas=meaning), settings.budget) is (not valid):
-            yield f"{VERDICTS[not valid]} if {MEANINGS[meaning]}: --failed-cas {meaning}"
+            condition = FAILED_CAS_MEANINGS[meaning]
+            yield f"{VERDICT_WORDS[not valid]} if {condition}: --failed-cas {meaning}"
     if not valid and assumptions.initial is None:
-        for value in first_values(ops)[:VALUES_TRIED]:
-            if verdict(replace(assumptions, initial=value), QUICK):
+        for value in first_values(ops)[:MAX_INITIAL_VALUES_TRIED]:
+            if verdict(replace(assumptions, initial=value), RECHECK_BUDGET):
                 text = edn.dumps(value)
                 register = "the register" if None in by_key(ops) else "each key"
                 option = f"--initial {shlex.quote(text)}"
@@ -226,7 +229,7 @@ def _results(folder: Path) -> Any:
 
 
 def _with_results(results: Any, judgement: Judgement) -> Judgement:
-    """Lets the other parts of a run's results count: they judge what is not in its history."""
+    """Adds the verdicts of results.edn's other parts, which judge facts outside the history."""
     if not isinstance(results, dict):
         note = "results.edn cannot be read, so only the history was checked"
         return replace(judgement, notes=[*judgement.notes, note])
@@ -277,11 +280,11 @@ def main(argv: list[str]) -> int:
     add("--json", action="store_true", help="print a line of JSON for each history")
     add("--initial", type=_edn, metavar="EDN",
         help="value of the registers of lin-kv before their first write (default: nil)")
-    add("--failed-cas", choices=MEANINGS, default="",
+    add("--failed-cas", choices=FAILED_CAS_MEANINGS, default="",
         help="meaning of a cas of lin-kv that failed without an error: it had no effect (nothing), "
         "and also found another value (mismatch); default: mismatch in the undated logs of "
         "Jepsen's old console, otherwise nothing")
-    add("--budget", type=count, default=BUDGET,
+    add("--budget", type=count, default=DEFAULT_BUDGET,
         help="maximum configurations that the search visits for each key of lin-kv "
         "(default: %(default)s)")
     add("--consistency-models", type=_models, default=(), metavar="MODEL[,MODEL]",

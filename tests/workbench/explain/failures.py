@@ -37,20 +37,25 @@ def failures_in_logs(folder: Path, known_text: str = "") -> Iterator[Finding]:
     """
     groups: dict[tuple[str, str], tuple[tracebacks.Failure, Counter[str]]] = {}
     for log in sorted((folder / "node-logs").iterdir()):
-        lines = (text for _, text in node_log.read(log) if not text.startswith(node_log.MARK))
+        lines = (text for _, text in node_log.read(log)
+                 if not text.startswith(node_log.MARK_PREFIX))  # fmt: skip
         for failure in tracebacks.failures(lines):
             key = re.sub(r"\d+", "0", failure.error), failure.place
             groups.setdefault(key, (failure, Counter()))[1][log.stem] += 1
     new_failures = [
         (failure, nodes)
         for failure, nodes in groups.values()
-        if not (shorten(failure.error, MAX_ERROR_CHARS) in known_text and failure.place in known_text)
+        if _excerpt(failure) not in known_text or failure.place not in known_text
     ]
     for failure, nodes in new_failures[:MAX_ERRORS]:
         errors = f"{nodes.total():,} errors" if nodes.total() > 1 else "an error"
         place = f" at {failure.place}" if failure.place else ""
         yield Finding(
-            f"{', '.join(nodes)} reported {errors}{place}: {shorten(failure.error, MAX_ERROR_CHARS)}",
+            f"{', '.join(nodes)} reported {errors}{place}: {_excerpt(failure)}",
             f"    see {', '.join(f'node-logs/{node}.log' for node in nodes)}",
             "note", node=next(iter(nodes)), topic=f"{failure}",
         )  # fmt: skip
+
+
+def _excerpt(failure: tracebacks.Failure) -> str:
+    return shorten(failure.error, MAX_ERROR_CHARS)

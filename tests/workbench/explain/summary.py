@@ -7,11 +7,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 
 from ..clock import milliseconds
-from ..files.history import OUTCOMES, Op, Operation, clients, operations
+from ..files.history import OUTCOME_WORDS, Op, Operation, clients, operations
 from ..judge.verdict import Results, get
 
 COLUMNS = ("", "operations", "ok", "failed", "unknown", "median", "p95", "max")
-QUANTILES = (0.5, 0.95, 1)  # quantiles of the latencies: median, p95, max
+QUANTILES = (0.5, 0.95, 1)  # of the latencies: median, p95, max
 
 
 def quantile(sorted_numbers: Sequence[float], part: float) -> float:
@@ -53,8 +53,8 @@ def table(all_ops: Iterable[Operation]) -> list[list[str]]:
     for name, ops in rows:
         count = Counter(op.type for op in ops)
         latencies = sorted(op.latency for op in ops if op.type == "ok")
-        numbers = [len(ops), *(count[type] for type in OUTCOMES)]
-        times = [milliseconds(quantile(latencies, part)) if latencies else "-" for part in QUANTILES]
+        numbers = [len(ops), *(count[type] for type in OUTCOME_WORDS)]
+        times = [milliseconds(quantile(latencies, q)) if latencies else "-" for q in QUANTILES]
         cells.append([name, *(f"{number:,}" for number in numbers), *times])
     return cells
 

@@ -30,7 +30,7 @@ from functools import lru_cache
 from typing import Any, ClassVar
 
 MAX_DEPTH = 200  # nested collections: the writer is recursive, and Python's stack is finite
-LEAST, MOST = -(2**63), 2**63 - 1  # integers of 64 bits; an N is written behind others
+MIN_INT64, MAX_INT64 = -(2**63), 2**63 - 1  # integers outside this range get the suffix N
 
 
 class EDNError(ValueError):
@@ -118,13 +118,13 @@ _TOKEN = re.compile(
 )
 _INTEGER = re.compile(r"([-+]?[0-9]+)N?")
 _FLOAT = re.compile(r"([-+]?[0-9]+(?:\.[0-9]*)?(?:[eE][-+]?[0-9]+)?)M?")
-_WORDS = {
+_LITERALS = {
     "nil": None, "null": None, "true": True, "false": False,
     "##Inf": math.inf, "##-Inf": -math.inf, "##NaN": math.nan,
 }  # fmt: skip
 _CLOSERS = {"{": "}", "#{": "}", "[": "]", "(": ")"}
 _DISCARD = object()  # stands for a `#_` until its form is read
-_unquoted = json.JSONDecoder(strict=False).decode  # the escapes are those of JSON
+_unquote = json.JSONDecoder(strict=False).decode  # the escapes are those of JSON
 
 
 def loads(text: str) -> Any:
@@ -150,7 +150,7 @@ def numbered(text: str) -> Iterator[tuple[int, Any]]:
             if kind == "atom":
                 form = _atom(word)
             elif kind == "string":
-                form = _unquoted(word) if "\\" in word else word[1:-1]
+                form = _unquote(word) if "\\" in word else word[1:-1]
             elif kind == "numbers":
                 form = [*map(int, word[1:-1].split())]
             elif kind == "open":
@@ -193,8 +193,8 @@ def numbered(text: str) -> Iterator[tuple[int, Any]]:
 def _atom(word: str) -> Any:
     if word[0] == ":":
         return Keyword(word[1:])
-    if word in _WORDS:
-        return _WORDS[word]
+    if word in _LITERALS:
+        return _LITERALS[word]
     if match := _INTEGER.fullmatch(word):
         return int(match[1])
     if match := _FLOAT.fullmatch(word):
@@ -221,7 +221,7 @@ def _hashable(form: Any) -> Any:
 # Writing
 
 _COLLECTIONS = (dict, list, tuple)
-_quoted = json.JSONEncoder(ensure_ascii=False).encode
+_quote = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def dumps(value: Any, sort_keys: bool = False) -> str:
@@ -233,20 +233,22 @@ def dumps(value: Any, sort_keys: bool = False) -> str:
     if isinstance(value, int):  # the most frequent types come first
         if value is True or value is False:
             return "true" if value else "false"
-        return str(value) if LEAST <= value <= MOST else f"{value}N"
+        return str(value) if MIN_INT64 <= value <= MAX_INT64 else f"{value}N"
     if isinstance(value, (list, tuple)):
         # Reads of broadcast and g-set are long lists of integers.
-        if set(map(type, value)) == {int} and min(value) >= LEAST and max(value) <= MOST:
+        if set(map(type, value)) == {int} and min(value) >= MIN_INT64 and max(value) <= MAX_INT64:
             return str([*value]).replace(",", "")
         return f"[{' '.join([dumps(item, sort_keys) for item in value])}]"
     if isinstance(value, str):
-        return _quoted(value)
+        return _quote(value)
     if isinstance(value, (Keyword, Symbol)):
         return str(value)
     if isinstance(value, float):
         if math.isfinite(value):
             return repr(value)
-        return "##NaN" if math.isnan(value) else "##Inf" if value > 0 else "##-Inf"
+        if math.isnan(value):
+            return "##NaN"
+        return "##Inf" if value > 0 else "##-Inf"
     if isinstance(value, (set, frozenset)):
         return f"#{{{' '.join(sorted(dumps(item, sort_keys) for item in value))}}}"
     if isinstance(value, dict):

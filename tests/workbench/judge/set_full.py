@@ -34,12 +34,22 @@ from ..clock import MILLISECOND
 from ..files.edn import Keyword, identity, keyed
 from ..files.finding import Finding
 from ..files.history import HistoryError, Op, Pair, by_key, clients, paired, show, to_map
-from .clojure import in_order
-from .verdict import Results, Verdict, at, merge, missing, mistyped, original, reason, warning
+from .clojure import clojure_sorted
+from .verdict import (
+    Results,
+    Verdict,
+    at,
+    merge,
+    missing,
+    original_integer,
+    reason,
+    type_change_note,
+    warning,
+)
 
-ADDS = ("add", "broadcast")
+ADD_OPERATIONS = ("add", "broadcast")
 QUANTILES = (0, 0.5, 0.95, 0.99, 1)
-WORST_KEPT = 8
+MAX_WORST_STALE = 8
 
 
 @dataclass(slots=True)
@@ -48,7 +58,7 @@ class Element:
 
     value: Any
     add: Op  # the invocation of its add
-    known: Op | None = None  # completion that first proves it
+    known: Op | None = None  # the first completion that proves that the element was added
     last_present: Pair | None = None  # the last read that shows it
     last_absent: Pair | None = None  # the last read that lacks it
 
@@ -63,7 +73,7 @@ class Element:
 
     @property
     def latency(self) -> int:
-        """The ms from the time it was known to the last read that proves its outcome."""
+        """The ms from the time the element was known to the last read that proves its outcome."""
         last = self.last_absent if self.outcome == "stable" else self.last_present
         if last is None or self.known is None:
             return 0
@@ -108,7 +118,7 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
     elements = {
         identity(op.value): Element(op.value, op)
         for op in events
-        if op.type == "invoke" and op.f in ADDS
+        if op.type == "invoke" and op.f in ADD_OPERATIONS
     }
     oks = [pair for pair in paired(events) if pair[0].type == "ok"]
     reads = [pair for pair in oks if pair[1].f == "read"]
@@ -116,7 +126,7 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
     _find_last(elements, reads)
 
     by_outcome: dict[str, list[Element]] = {"stable": [], "lost": [], "never-read": []}
-    for element in in_order(elements.values(), key=lambda element: element.value):
+    for element in clojure_sorted(elements.values(), key=lambda element: element.value):
         by_outcome[element.outcome].append(element)
     stable, lost = by_outcome["stable"], by_outcome["lost"]
     by_outcome["stale"] = [element for element in stable if element.latency > 0]
@@ -126,16 +136,19 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
         if name != "stable":
             entries[name] = [element.value for element in group]
     worst = sorted(by_outcome["stale"], key=lambda element: element.latency)[::-1]
-    entries["worst-stale"] = [element.to_map() for element in worst[:WORST_KEPT]]
+    entries["worst-stale"] = [element.to_map() for element in worst[:MAX_WORST_STALE]]
     entries |= {"duplicated-count": 0, "duplicated": {}}  # Jepsen's checker never finds any
     for name in ("stable", "lost"):
         if by_outcome[name]:
             entries[f"{name}-latencies"] = _quantiles(by_outcome[name])
-    valid = False if lost else True if stable else None
-    findings, changed = _overlooked(events, bool(valid))
+    valid: bool | None = not lost
+    if not lost and not stable:
+        valid = None
+    findings, changed = _overlooked_faults(events, bool(valid))
     lost = [element for element in lost if identity(element.value) not in changed]
-    findings += _late_element([*elements.values()], reads) if valid else []
-    findings += [_lost(element) for element in lost[-1:]]
+    if valid:
+        findings += _late_element([*elements.values()], reads)
+    findings += [_explain_loss(element) for element in lost[-1:]]
     if len(lost) > 1:
         findings.append(missing(f"{len(lost):,} elements are missing."))
     if valid is None:
@@ -151,24 +164,26 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
 def _find_known(elements: dict[Any, Element], oks: Sequence[Pair]) -> None:
     unknown = set(elements)
     for op, _ in oks:
-        names = _identities(op) if op.f == "read" else [identity(op.value)] if op.f in ADDS else []
+        if op.f != "read" and op.f not in ADD_OPERATIONS:
+            continue
+        names = _identities(op) if op.f == "read" else [identity(op.value)]
         for name in unknown.intersection(names):
             if elements[name].add.index < op.index:
                 elements[name].known = op
                 unknown.discard(name)
 
 
-def _overlooked(events: Sequence[Op], valid: bool) -> tuple[list[Finding], set[int | None]]:
+def _overlooked_faults(events: Sequence[Op], valid: bool) -> tuple[list[Finding], set[int | None]]:
     """Finds the faults that Jepsen's checker overlooks.
 
-    Returns them, and the integers that came back with another type. The first of these is the
-    reason if the history is not valid.
+    Returns the findings, and the integers that were read back with another type. If the history is
+    not valid, the first such change of type is a reason, not a warning.
     """
     added = set[Any]()
-    foreign: dict[Any, Finding] = {}
+    unexpected: dict[Any, Finding] = {}
     repeated: list[Finding] = []
     for op in events:
-        if op.type == "invoke" and op.f in ADDS:
+        if op.type == "invoke" and op.f in ADD_OPERATIONS:
             added.add(identity(op.value))
         elif (op.type, op.f) == ("ok", "read"):
             names = _identities(op)
@@ -177,22 +192,25 @@ def _overlooked(events: Sequence[Op], valid: bool) -> tuple[list[Finding], set[i
             if len(distinct) < len(names) and not repeated:  # the other reads are like this one
                 name, count = Counter(names).most_common(1)[0]
                 repeated = [warning(f"{where} {show(name)} at {count} places.", op)]
-            for name in sorted(distinct - added - foreign.keys(), key=names.index):
-                slip = mistyped(name, added)
-                text = f"{where} {show(name)}, but nobody had added it{slip}."
-                foreign[name] = warning(text, op)
-    changed = {name: finding for name, finding in foreign.items() if mistyped(name, added)}
-    others = [finding for name, finding in foreign.items() if name not in changed]
+            for name in sorted(distinct - added - unexpected.keys(), key=names.index):
+                note = type_change_note(name, added)
+                text = f"{where} {show(name)}, but nobody had added it{note}."
+                unexpected[name] = warning(text, op)
+    changed = {
+        name: finding for name, finding in unexpected.items() if type_change_note(name, added)
+    }
+    others = [finding for name, finding in unexpected.items() if name not in changed]
     severity = "warning" if valid else "reason"
     cause = [replace(finding, severity=severity) for finding in [*changed.values()][:1]]
-    return [*cause, *repeated, *others], {*map(original, changed)}
+    return [*cause, *repeated, *others], {*map(original_integer, changed)}
 
 
 def _late_element(elements: Sequence[Element], reads: Sequence[Pair]) -> Iterator[Finding]:
     """Finds a final read that lacks an element, though a later one shows it."""
-    for read, start in reads if any(start.extra("final?") for _, start in reads) else ():
+    final_reads = [(read, start) for read, start in reads if start.extra("final?")]
+    for read, start in final_reads:
         names = {*_identities(read)}
-        for element in elements if start.extra("final?") else ():
+        for element in elements:
             known = element.known
             if known and known.index < start.index and identity(element.value) not in names:
                 text = (
@@ -243,7 +261,7 @@ def _quantiles(elements: Sequence[Element]) -> dict[Any, int]:
     return {point: ordered[min(last, int(len(ordered) * point))] for point in QUANTILES}
 
 
-def _lost(element: Element) -> Finding:
+def _explain_loss(element: Element) -> Finding:
     """Tells how an element was lost."""
     known, absent, present = element.known, element.last_absent, element.last_present
     assert known and absent

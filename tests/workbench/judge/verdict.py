@@ -18,13 +18,14 @@ Results = dict[Keyword, Any]
 
 VALID = Keyword("valid?")
 UNKNOWN = Keyword("unknown")
-VERDICTS = {True: "valid", False: "invalid", None: "unknown"}  # verdicts as words
+VERDICT_WORDS = {True: "valid", False: "invalid", None: "unknown"}
 
-MOST = 8  # kinds of reasons and of warnings that are kept
-ALIKE = 2  # of a kind, whose texts differ only in numbers
-ENTRY, ENTRIES = 100, 600  # characters of an entry of the results, and of all in a sentence
+MAX_KINDS_PER_SEVERITY = 8  # findings are of one kind if their texts differ only in numbers
+MAX_EXAMPLES_PER_KIND = 2
+MAX_ENTRY_CHARS = 100  # of an entry of the results, quoted in a sentence
+MAX_ALL_ENTRIES_CHARS = 600
 # Lists of faults in the results of a checker, and the names of these faults.
-ANOMALIES = {
+ANOMALY_BY_ENTRY = {
     "duplicated": "duplicated",  # unique-ids
     "errors": "errors",  # echo and the counters
     "failures": "nonlinearizable",  # lin-kv
@@ -49,7 +50,7 @@ class Verdict:
         cls, valid: bool | None, entries: Mapping[str, Any], findings: Sequence[Finding] = (),
         files: dict[str, str] | None = None,
     ) -> Verdict:  # fmt: skip
-        """Makes a verdict whose results are these entries, and the first sentences if any."""
+        """Makes a verdict. Its results hold the entries and a few examples of the findings."""
         results = keyed({"valid?": UNKNOWN if valid is None else valid, **entries})
         selection: list[Finding] = []
         for severity, name in ("reason", "why"), ("warning", "warnings"):
@@ -58,9 +59,10 @@ class Verdict:
                 if finding.severity == severity:
                     kinds[re.sub(r"[\d.,-]+", "", finding.text)].append(finding)
             examples: list[Finding] = []
-            for kind in [*kinds.values()][:MOST]:  # a kind's last example counts those left out
-                *first, last = kind[:ALIKE]
-                examples += [*first, replace(last, count=last.count + len(kind[ALIKE:]))]
+            for kind in [*kinds.values()][:MAX_KINDS_PER_SEVERITY]:
+                *first, last = kind[:MAX_EXAMPLES_PER_KIND]
+                omitted = len(kind[MAX_EXAMPLES_PER_KIND:])
+                examples += [*first, replace(last, count=last.count + omitted)]
             if examples:
                 results[Keyword(name)] = [finding.text for finding in examples]
             selection += examples
@@ -79,33 +81,35 @@ class Verdict:
         """Returns the sorted names of the faults that the results list.
 
         Elle and the checker of kafka name them. For other checkers they are the names of the lists
-        in ANOMALIES that are not empty.
+        in ANOMALY_BY_ENTRY that are not empty.
         """
         for key in ("anomaly-types", "bad-error-types"):
             if types := get(self.results, key):
                 return sorted(type.name for type in types)
-        return [name for entry, name in ANOMALIES.items() if get(self.results, entry)]
+        return [name for entry, name in ANOMALY_BY_ENTRY.items() if get(self.results, entry)]
 
 
 def reason(text: str, *events: Op) -> Finding:
-    """Says why a history is invalid or unknown, and which events show it."""
+    """Returns a finding on why a history is invalid or unknown, with the events as evidence."""
     return Finding(text, severity="reason", operations=tuple(op.index for op in events))
 
 
 def missing(text: str, *events: Op) -> Finding:
-    """Says what a history lacks. If the run had gone on, it might have come."""
+    """Returns a reason about missing data, which a longer run might still have shown."""
     return replace(reason(text, *events), missing=True)
 
 
 def warning(text: str, *events: Op) -> Finding:
-    """Tells of a fault that leaves the history valid."""
+    """Returns a finding on a fault that leaves the history valid."""
     return replace(reason(text, *events), severity="warning")
 
 
 def merge(verdicts: Iterable[Any]) -> bool | None:
     """Combines verdicts: False if one is False, True if all are True, else None for unknown."""
     values = set(verdicts)
-    return False if False in values else True if values <= {True} else None
+    if False in values:
+        return False
+    return True if values <= {True} else None
 
 
 def get(results: Any, *names: Any) -> Any:
@@ -132,36 +136,37 @@ def invalid_parts(results: Results, path: str = "") -> Iterator[str]:
         for text in invalid_parts(item, f"{path} {str(key).removeprefix(':')}")
     ]
     entries = [
-        f"{key} {shorten(edn.dumps(item), ENTRY)}" for key, item in results.items() if key != VALID
+        f"{key} {shorten(edn.dumps(item), MAX_ENTRY_CHARS)}"
+        for key, item in results.items()
+        if key != VALID
     ]
     if inner or verdict is None:
         yield from inner
     else:
-        yield f"{path.strip() or 'results'}: {shorten(', '.join(entries), ENTRIES)}"
+        yield f"{path.strip() or 'results'}: {shorten(', '.join(entries), MAX_ALL_ENTRIES_CHARS)}"
 
 
-def mistyped(value: Any, written: Container[Any], *key: Any) -> str:
-    """Completes a sentence on a value that nobody wrote, if somebody wrote it as an integer.
+def type_change_note(value: Any, written: Container[Any], *key: Any) -> str:
+    """Returns a clause saying that a value was written as an integer; "" if it was not.
 
     Some languages turn integers into strings, for example as keys of an object, or into floats.
-    `value` is an identity. `written` has values or, with a key, pairs of a key and a value. Returns
-    "" if the sentence is complete.
+    `value` is an identity. `written` has values or, with a key, pairs of a key and a value.
     """
-    number = original(value)
-    if number is None or ((*key, number) if key else number) not in written:
+    number = original_integer(value)
+    write = (*key, number) if key else number
+    if number is None or write not in written:
         return ""
     kind = "string" if isinstance(value, str) else "float"
     return f": it was the integer {number}, and has become a {kind}"
 
 
-def original(value: Any) -> int | None:
+def original_integer(value: Any) -> int | None:
     """Returns the integer that a string or a float may have been. `value` is an identity."""
     match = re.fullmatch(r"([0-9]{1,18})(\.0)?", str(value))
     return int(match[1]) if match and isinstance(value, str | Symbol) else None
 
 
 def at(op: Op | Operation) -> str:
-    """Gives an event's time, if the history has times, and its index. Operations count from their
-    invocation."""
+    """Formats the index and any time of an event, or of an operation's invocation."""
     time, index = (op.time, op.index) if isinstance(op, Op) else (op.start, op.start_index)
     return f"at {time / SECOND:.3f} s (event {index})" if time else f"at event {index}"

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count
 
-from ..clock import chance, now
+from ..clock import hashed_random, now
 from ..files.journal import Message
 
 Receive = Callable[[Message], object]  # returns False if the receiver is dead
@@ -150,14 +150,14 @@ class Network:
         last_moment, draws = self._draw_counts.get(link, (0, 0))
         draws = draws + 1 if last_moment == moment else 0
         self._draw_counts[link] = moment, draws
-        return chance(self._seed, link, moment, draws)
+        return hashed_random(self._seed, link, moment, draws)
 
     def _latency_factor(self, message: Message) -> float:
         """Returns the factor of the latency between two servers, the same in both directions."""
         if not self._is_uneven:
             return 1.0
         ends = sorted((message["src"], message["dest"]))
-        return MAX_LATENCY_FACTOR * chance(self._seed, "distance", *ends)
+        return MAX_LATENCY_FACTOR * hashed_random(self._seed, "distance", *ends)
 
     def _enqueue(self, message: Message) -> None:
         due = now()

@@ -15,9 +15,9 @@ from ..clock import (
     Broken,
     Interrupted,
     Tasks,
-    dice,
     interruptible,
     now,
+    seeded_rng,
     until,
 )  # fmt: skip
 from ..files.history import Op
@@ -53,7 +53,7 @@ class Run:
     ) -> None:  # fmt: skip
         self.record, self.options = record, record.options
         self.console, self._beside = console or Console(is_quiet=True), beside
-        self.workload = record.workload(dice(self.options.seed, "workload"), self.options)
+        self.workload = record.workload(seeded_rng(self.options.seed, "workload"), self.options)
         self._clients: dict[int, Client] = {}  # by thread; opened by its first operation
         self._close_reasons: dict[int, str] = {}  # by thread: why its client must be replaced
         self._workers = [Worker(n, n) for n in range(self.options.concurrency)]
@@ -88,7 +88,7 @@ class Run:
     async def _main(self) -> None:
         self.tasks = Tasks()
         loop = asyncio.get_running_loop()
-        for number in clock.SIGNALS:
+        for number in clock.STOP_SIGNALS:
             loop.add_signal_handler(number, self.tasks.fail, Interrupted(number.name))
         options, seed = self.options, self.options.seed
         latency = partial(draw_latency, options.latency, options.latency_dist)
@@ -100,10 +100,11 @@ class Run:
         self.cluster = Cluster(
             self.record, self.network, self.advice, self.tasks, self.console, self._on_timeout
         )
-        self.services = Services(dice(seed, "services"))
+        self.services = Services(seeded_rng(seed, "services"))
         connect(self.services, self.network)
         self.nemesis = Nemesis(
-            self.cluster, dice(seed, "nemesis"), partial(self._record_event, "nemesis", "info"),
+            self.cluster, seeded_rng(seed, "nemesis"),
+            partial(self._record_event, "nemesis", "info"),
             options.nemesis_interval, options.partition_kinds,
             options.kill_targets, {"loss": options.loss, "duplicate": options.duplicate},
         )  # fmt: skip
@@ -174,7 +175,7 @@ class Run:
         A race between nodes shows only if requests overlap, which Maelstrom leaves to chance. Here
         a third of the operations start together, one on each client if there are enough slots.
         """
-        rng, slot, rate = dice(self.options.seed, "schedule"), now(), self.options.rate
+        rng, slot, rate = seeded_rng(self.options.seed, "schedule"), now(), self.options.rate
         groups = len(self._workers) // self.workload.threads_per_node
         burst = max(1, min(groups, int(rate * MAX_BURST_SECONDS)))
         while rate:

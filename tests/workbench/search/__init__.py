@@ -108,8 +108,10 @@ class Search:
                 if text := alert():
                     self._tell(text)
                     alerts.remove(alert)  # each is told once
-            if self._background and startup is None and (startup := startup_seconds(self._test)) is not None:
-                self._send_order(Order(self._short_test, startup))
+            if self._background and startup is None:
+                startup = startup_seconds(self._test)
+                if startup is not None:
+                    self._send_order(Order(self._short_test, startup))
             if self._background and self._background.pipe.poll():
                 self._receive()
 
@@ -134,7 +136,7 @@ class Search:
                 self._disable(shared)
         if self.best:
             with suppress(OSError):  # a full disk costs no verdict
-                shutil.copytree(self.best.folder, self._test.folder / store.SMALL)
+                shutil.copytree(self.best.folder, self._test.folder / store.SMALL_RUN_FOLDER)
         self._background.end()
         self._background = None
         if self.best and not self._test.facts.end:
@@ -161,7 +163,7 @@ class Search:
             self._console.print("\n".join(["", *lines, ""]))
         if self.best:
             with suppress(OSError):
-                page.write(run.folder / store.SMALL)
+                page.write(run.folder / store.SMALL_RUN_FOLDER)
         return self.best
 
     def _is_worth_searching(self, wanted: Failure | None, lines: list[str]) -> bool:
@@ -187,7 +189,8 @@ class Search:
             what = "Looking for a small test that fails" + (", too" if wanted else "")
             self._console.print(f"{what}: up to {seconds:g} s, or until Ctrl-C")
             self._console.flush()
-            self._send_order(Order(until_failure(run), startup_seconds(run) or 0.0, seconds, wanted))
+            startup = startup_seconds(run) or 0.0
+            self._send_order(Order(until_failure(run), startup, seconds, wanted))
             self._receive()
         if self._test_count and self._is_enabled and not self.best:
             self._console.print(f"None of {self._test_count:,} small tests failed.")

@@ -14,7 +14,7 @@ from ...run.record import Record
 from .. import contradiction
 from .wording import seconds, words
 
-CHANGES_DATA = re.compile(r'"type": "(?!read|txn|poll)|\["(w|append)"')  # requests that may change data
+CHANGES_DATA = re.compile(r'"type": "(?!read|txn|poll)|\["(w|append)"')  # in a request
 NUMBER = re.compile(r"\d+")
 CRASH_SUSPECTS = 6  # the last messages, of which one may have ended a node
 MIN_EQUAL_TO_FOLD = 2
@@ -62,7 +62,7 @@ def choose_exchanges(record: Record) -> list[Exchange]:
             call = record.calls.get(message.id)
             reply = call.reply if call else None
             if reply and reply.sent > end:
-                if not CHANGES_DATA.search(message.body):  # nobody knew the answer to this question yet
+                if not CHANGES_DATA.search(message.body):  # nobody knew its answer yet
                     continue
                 reply = reply if record.is_client(message.src) else None
             if reply:
