@@ -329,6 +329,13 @@ def test_no_read_of_a_counter_knows_the_adds_to_come(
     assert ("all adds that had begun by then make between -2 and 5." in text) is (value != 5)
 
 
+@pytest.mark.parametrize(("outcome", "sums"), [("ok", [7]), ("fail", [2]), ("info", [2, 7])])
+def test_the_outcome_of_an_add_says_whether_it_counts(outcome: str, sums: list[int]) -> None:
+    adds = one_by_one("0 add 2") + f"0 invoke add 5\n0 {outcome} add 5\n"
+    reads = {value: history(adds + one_by_one(f"1 read {value}")) for value in range(9)}
+    assert [value for value in reads if judge_history("g-counter", reads[value]).valid] == sums
+
+
 def test_an_echo_may_stay_without_an_answer() -> None:
     unanswered = "0 invoke echo 1\n0 info echo 1\n"
     assert judge_history("echo", history(unanswered + one_by_one("1 echo 2"))).valid

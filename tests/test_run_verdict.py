@@ -127,7 +127,10 @@ for type in (*FIELDS, "topology", "broadcast", "read", "add", "write", "cas", "c
 def test_any_json_in_a_reply_is_judged_and_explained(
     workload: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A value that the workload cannot use makes a malformed reply, and a sentence says why."""
+    """A value that the workload cannot use makes a malformed reply, and a sentence says why.
+
+    A new workload must add its requests to ANYTHING, each with the field of its reply.
+    """
     read = "messages" if workload == "broadcast" else "value"
     for start in range(0, 28, 7):
         program = f"START, READ = {start}, {read!r}\n{ANYTHING}"
