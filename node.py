@@ -183,7 +183,12 @@ class Node:
         """
         asked = dest, next(self._msg_ids)
         line = self._line(dest, encode({**body, "msg_id": asked[1]}))
-        timer = Timer(self.now() + timeout, lambda: self._callbacks.pop(asked) and on_timeout())
+
+        def give_up() -> object:
+            del self._callbacks[asked]
+            return on_timeout()
+
+        timer = Timer(self.now() + timeout, give_up)
         self._callbacks[asked] = callback, on_error or callback, timer  # before the line leaves
         self._in_turn(self._add_timer, timer)
         self._in_turn(self._outbox.append, line)
@@ -333,7 +338,7 @@ class Node:
             self._early.append(msg)
         elif reply_to is None:
             self._serve(msg)
-        elif reply_to.__class__ is int and (msg["src"], reply_to) in self._callbacks:  # not True
+        elif type(reply_to) is int and (msg["src"], reply_to) in self._callbacks:  # True == 1
             callback, on_error, timer = self._callbacks.pop((msg["src"], reply_to))
             timer.cancel()
             self._attempt(on_error if msg["body"].get("type") == "error" else callback, msg)

@@ -422,7 +422,7 @@ class Raft(Server):
         if self.role in ("pre-candidate", "candidate"):
             pre = self.role == "pre-candidate"
             self.node.broadcast({
-                "type": "request_vote", "term": self.term + pre, "pre": pre,
+                "type": "request_vote", "term": self.term + 1 if pre else self.term, "pre": pre,
                 "last_log_index": self.log.last_index, "last_log_term": self.log.last_term,
                 "sent": self.node.now(),
             })  # fmt: skip
@@ -517,7 +517,7 @@ class Raft(Server):
 
     def give_up_requests(self) -> None:
         """Fails old requests that were never forwarded. Forwarded ones may still take effect."""
-        before = (self.node.now() - REQUEST_TIMEOUT,)  # as a Request begins with its time
+        before = (self.node.now() - REQUEST_TIMEOUT,)  # compares with a Request's first field
         old = bisect_left(self.new_requests, before)
         for _, client, op, _ in self.new_requests[:old]:
             self.answer_client(client, op, RPCError.temporarily_unavailable("no leader").to_json())

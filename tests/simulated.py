@@ -12,7 +12,7 @@ from workbench.files.history import Op
 from workbench.run import command_line
 from workbench.run.record import Record
 from workbench.run.results import judge_run
-from workbench.run.test import Run
+from workbench.run.test import Runner
 
 NODE = """\
 import sqlite3, sys, threading, time
@@ -40,7 +40,7 @@ def simulate(folder: Path, program: Path | str, words: str) -> Record:
         program = runnable(folder / "program.py", NODE.format(program))
     command = f"--bin {shlex.quote(str(program))} --simulate --seed 1 --node-count 1 {words}"
     record = Record(command_line.parse(shlex.split(command)), folder)
-    Run(record).run()
+    Runner(record).run()
     return record
 
 
@@ -51,7 +51,7 @@ def ends(run: Record) -> list[Op]:
 
 def problems(run: Record) -> list[str]:
     """The faults that make a run invalid or worse, besides its history."""
-    return [text for text in (run.facts.broken, run.facts.crash) if text]
+    return [text for text in (run.facts.broken_rule, run.facts.crash) if text]
 
 
 def findings(run: Record) -> list[str]:

@@ -28,15 +28,16 @@ from typing import NamedTuple
 from workbench.clock import Interrupted, interruptible, seeded_rng
 from workbench.explain.contradiction import sentence
 from workbench.explain.failures import failures_in_logs
+from workbench.explain.judgement import judge_with_rules
 from workbench.files.history import clients
 from workbench.run import command_line
 from workbench.run.arguments import CRASH_STATUS, Parser, count, number
 from workbench.run.console import RED, Console
 from workbench.run.options import Options
 from workbench.run.record import Record
-from workbench.run.test import Run
+from workbench.run.test import Runner
 from workbench.search import workers
-from workbench.search.failure import failure_of, judge_with_rules
+from workbench.search.failure import failure_of
 from workbench.search.workers import Background
 
 # Options of the runs. One of the words between | is chosen, and a word before ? half of the time.
@@ -112,13 +113,15 @@ def simulate(options: Options) -> Outcome:
         folder = Path(name)
         (folder / "node-logs").mkdir()
         run = Record(options, folder)
-        Run(run).run()
+        Runner(run).run()
         complaints = [*failures_in_logs(folder)]
     verdict = judge_with_rules(run)
     types = [op.type for op in clients(run.history)]
     kind = why = ""
     if failure := failure_of(run):
         kind, why = failure.kind, sentence(run)
+    elif run.facts.crash:
+        kind, why = "aborted", run.facts.crash
     elif verdict.valid is None and "ok" in types:
         kind, why = "unknown verdict", "\n".join(verdict.why[:1])
     elif complaints:

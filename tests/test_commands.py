@@ -32,7 +32,7 @@ from workbench.run import command_line
 from workbench.run.console import GREEN, Console, Progress
 from workbench.run.record import Record
 from workbench.run.results import judge_run, stats
-from workbench.run.test import Run
+from workbench.run.test import Runner
 
 RAFT = ["--bin", str(ROOT / "raft.py"), "--node-count", "1", "--seed", "1"]
 SHORT = ["test", *RAFT, "--simulate", "--rate", "20", "--time-limit", "5"]
@@ -191,9 +191,9 @@ def test_a_run_cut_short_is_at_best_unknown(
 ) -> None:
     (folder / "node-logs").mkdir()
     run = Record(command_line.parse([*SHORT[1:], *words]), folder)
-    Run(run).run()
+    Runner(run).run()
     assert judge_run(run).valid is whole
-    run.facts.cut_short = "cut short by SIGINT"
+    run.facts.interruption = "cut short by SIGINT"
     assert judge_run(run).valid is cut
 
 

@@ -8,7 +8,7 @@ import pytest
 from simulated import ECHO, findings, simulate
 from terminal import ROOT
 from workbench.clock import SECOND
-from workbench.explain import explain, notes, requests
+from workbench.explain import explain, notes, reasons, requests
 from workbench.files import journal
 from workbench.files.edn import keyed
 from workbench.files.finding import Finding
@@ -41,7 +41,7 @@ def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
     ]
     late = Unanswered(SECOND, 2, {"n0": Pipes()})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
-    facts = Facts(unanswered=[late], broken="a rule")
+    facts = Facts(unanswered=[late], broken_rule="a rule")
     run = Record(given, tmp_path, [], Journal(sorted(sent, key=by_time)), facts)
     assert not [*requests.unanswered(run)]
 
@@ -92,7 +92,7 @@ def test_what_matters_most_is_told_first(tmp_path: Path) -> None:
     few = keyed({"valid?": False, "ok-fraction": 0.5})
     results = keyed({"valid?": False, "availability": few})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
-    facts = Facts(live=live, judged=judged, clients=["c1", "c2"] * 2)
+    facts = Facts(live_findings=live, checker_findings=judged, clients=["c1", "c2"] * 2)
     explanation = explain(Record(given, tmp_path, ops, facts=facts, results=results))
     texts = [finding.text for finding in explanation]
     assert texts[0] == "It is a bad reply." and texts[1].startswith("Only 50.0% of the operations")
@@ -173,3 +173,11 @@ def test_a_request_that_another_node_does_not_know_is_told(tmp_path: Path) -> No
 node.on_init(lambda: node.after(0.1, lambda: node.brpc({{"type": "vote"}}, print)))"""
     texts = findings(simulate(tmp_path, program, "-w echo --node-count 2 --time-limit 1"))
     assert any("answered vote, which came from n" in text for text in texts)
+
+
+def test_it_is_told_if_the_operations_of_a_kind_get_no_reply(tmp_path: Path) -> None:
+    program = "node.on('add', lambda msg: None)\n"
+    program += "node.on('read', lambda msg: node.reply(msg, {'type': 'read_ok', 'value': 0}))"
+    run = simulate(tmp_path, program, "-w g-counter --time-limit 30")
+    assert "No add operation was ok" in reasons.never_ok_so_far(run)
+    assert 'The reply that is wanted: {"type": "add_ok", ' in reasons.never_ok_so_far(run)

@@ -49,7 +49,7 @@ def listing_lines(
     reason = Finding(why, severity="reason", operations=(0, len(events) - 1))
     clients = [f"c{op.process}" if isinstance(op.process, int) else "" for op in history]
     others = {name for message in sent for name in message[:2] if name[0] == "c"}
-    facts = Facts(judged=[reason], clients=[*clients, *others])
+    facts = Facts(checker_findings=[reason], clients=[*clients, *others])
     sent = sorted(sent, key=lambda message: message[2])
     run = Record(parsed(command), folder, history, Journal(journal(*sent)), facts)
     return abridged(listing(run))

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from simulated import simulate
 from terminal import ROOT
+from workbench.explain.judgement import judge_with_rules
 from workbench.explain.raft import broken_rules, progress, traffic
 from workbench.explain.raft.traffic import AppendEntries
 from workbench.files.edn import Keyword
@@ -192,6 +193,18 @@ def test_the_messages_and_entries_of_our_own_rafts_are_read(program: str, tmp_pa
     appends = [message for message in traffic.read(run) if isinstance(message, AppendEntries)]
     assert any(append.body["entries"] for append in appends)
     assert all(len(append.terms) == 1 + len(append.body["entries"]) for append in appends)
+
+
+def test_a_strict_test_does_not_pass_if_the_rules_have_a_bug(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run = simulate(tmp_path, ROOT / "raft.py", "-w lin-kv --node-count 1 --time-limit 9 --strict")
+    judge_with_rules(run)
+    assert run.valid
+    monkeypatch.setattr(traffic, "read", lambda record: 1 / 0)
+    judge_with_rules(run)
+    assert not run.valid
+    assert "a bug in the workbench" in run.facts.crash
 
 
 def test_an_excerpt_of_a_message_says_nothing() -> None:

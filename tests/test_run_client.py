@@ -82,7 +82,7 @@ def test_a_malformed_reply_makes_any_operation_unknown_and_strict_runs_invalid(
     assert not problems(run) and {op.type for op in ends(run)} == {"info"}
     assert {op.error for op in ends(run)} == {MALFORMED}
     assert any(re.search(problem, text) for text in findings(run))
-    assert replying(tmp_path, reply, "--strict").facts.broken
+    assert replying(tmp_path, reply, "--strict").facts.broken_rule
 
 
 @pytest.mark.parametrize("code", [{}, {"code": "11"}, {"code": True}])
@@ -137,7 +137,7 @@ def test_a_client_leaves_the_network_after_an_unknown_outcome(tmp_path: Path) ->
     run = simulate(tmp_path, LATE.format(5.5), "-w echo --time-limit 12")
     assert len({*requests(run, "echo")}) == 2
     why = "n0 answered c2 after its time-out: the real Maelstrom ignores n0"
-    assert run.facts.broken.startswith(why)
+    assert run.facts.broken_rule.startswith(why)
 
 
 def test_a_client_of_lin_kv_is_used_again_and_skips_late_replies(tmp_path: Path) -> None:

@@ -62,7 +62,7 @@ def test_a_breakpoint_shows_all_nodes_and_q_ends_the_run(
     assert re.search(r"'echo'\n.*\[(2, \d|\d, 2)\]\n", screen.getvalue(), re.DOTALL)
     assert "[7]\n" in screen.getvalue()
     assert not problems(run)
-    assert run.facts.cut_short.startswith("cut short by the user at a breakpoint after")
+    assert run.facts.interruption.startswith("cut short by the user at a breakpoint after")
     assert {op.type for op in ends(run)} == {"ok"}
 
 
@@ -72,5 +72,5 @@ def test_one_q_ends_the_run_although_each_node_has_a_breakpoint(
     monkeypatch.setattr(sys, "__stdin__", Slow("q\n"))
     program = "node.on_init(lambda: node.every(1, lambda: [breakpoint() for _ in range(3)]))"
     run = simulate(tmp_path, program, f"{WORDS} --rate 0")
-    assert run.facts.cut_short and screen.getvalue().count("(Pdb)") == 1
+    assert run.facts.interruption and screen.getvalue().count("(Pdb)") == 1
     assert not sys.gettrace()  # a traced thread has no time limit, so a later test would hang

@@ -19,7 +19,7 @@ from workbench.run.nodes import cluster, process
 from workbench.run.nodes.advice import describe_exit
 from workbench.run.nodes.cluster import MAX_START_DELAY_SECONDS
 from workbench.run.record import Pipes, Record
-from workbench.run.test import Run
+from workbench.run.test import Runner
 
 # Answers each request of a client.
 NODE = """#!{python}
@@ -102,7 +102,7 @@ def run(folder: Path, words: list[str], more: str = "") -> Record:
     """Runs a test in this process."""
     (folder / "node-logs").mkdir()
     record = Record(parse([*words[1:], *more.split()]), folder)
-    Run(record).run()
+    Runner(record).run()
     return record
 
 

@@ -7,8 +7,9 @@ import shlex
 import signal
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future
 from dataclasses import replace
 from itertools import count
@@ -19,16 +20,18 @@ from typing import Any
 import pytest
 from simulated import simulate
 from terminal import ENVIRONMENT, ROOT, runnable
-from workbench.explain import reasons
+from workbench.explain.listing.lines import Line
 from workbench.run import command_line, options
 from workbench.run.options import Options
+from workbench.run.schedule import Step, steps
 from workbench.search import report, shared, workers
-from workbench.search.attempt import attempt
+from workbench.search.attempt import SmallRun, attempt
+from workbench.search.explorer import Explorer
 from workbench.search.failure import INVALID, Failure, failure_of
 from workbench.search.finder import Finder
-from workbench.search.goal import Order
+from workbench.search.goal import Goal, SearchRequest
 from workbench.search.shared import Usage, in_arguments
-from workbench.search.trials import draw
+from workbench.search.trials import draw, shrink
 
 RIGHT = {  # arguments of right nodes
     "broadcast": "-w broadcast --nemesis partition",
@@ -41,6 +44,9 @@ RIGHT = {  # arguments of right nodes
     "txn": "-w txn-rw-register --consistency-models read-committed",
     "unique_ids": "-w unique-ids --nemesis partition",
 }
+DEADLINE_SECONDS = 120
+SIGKILL_BIT = 1 << (signal.SIGKILL - 1)  # in a mask of signals
+Start = Callable[[Path, str], subprocess.Popen[str]]
 
 
 class AtOnce(Executor):
@@ -66,7 +72,7 @@ def test_a_lost_message_is_told_in_a_few_lines(
     monkeypatch.setattr(time, "monotonic", lambda: next(ticks) / 100)  # counts steps, not time
     monkeypatch.setattr(workers, "start", lambda _: AtOnce())
     opts = parsed("broadcast", RIGHT["broadcast"], "no-retry")
-    search = Finder(tmp_path, Order(opts, 0, 10, Failure(INVALID, [anomaly])))
+    search = Finder(tmp_path, SearchRequest(opts, 0, 10, Failure(INVALID, [anomaly])))
     search.find()
     assert search.best
     if anomaly == "lost":
@@ -122,6 +128,45 @@ def test_a_small_test_has_the_faults_of_the_given_one_or_none() -> None:
     assert {draw(given, rng).nemesis for _ in range(200)} == {given.nemesis, ()}
 
 
+GIVEN = parsed("broadcast", RIGHT["broadcast"])
+LOST, STALE = Failure(INVALID, ["lost"]), Failure(INVALID, ["stale"])
+
+
+def small_run(lines: int, failure: Failure = LOST, test: Options = GIVEN) -> SmallRun:
+    """A run that has failed, with a listing of so many lines."""
+    listing = [Line(0, 0, ("n0",), "gossip", 1)] * lines
+    return SmallRun(test, Path(), failure, listing, "", test, [], [], is_sure=False)
+
+
+def test_the_search_goes_on_with_the_smallest_run_that_fails_as_is_wanted() -> None:
+    explorer = Explorer(Goal(SearchRequest(GIVEN, wanted=LOST)), seed=1)
+    runs = [small_run(20), small_run(9), small_run(15), small_run(3, STALE)]
+    for run in runs:
+        explorer.offer(run)
+    assert explorer.smallest is runs[1]
+
+
+def test_the_longer_a_search_takes_the_longer_a_run_may_be(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "monotonic", lambda: 0)
+    goal = Goal(SearchRequest(GIVEN))
+    goal.note(small_run(50))
+    assert goal.is_met_by(small_run(4)) and not goal.is_met_by(small_run(50))
+    monkeypatch.setattr(time, "monotonic", lambda: 10)
+    assert goal.is_met_by(small_run(50))
+
+
+def test_a_run_with_less_time_to_recover_is_a_guess_unless_more_time_would_not_help() -> None:
+    goal, hasty = Goal(SearchRequest(GIVEN)), small_run(4, test=replace(GIVEN, recovery=1.0))
+    assert goal.is_guess(hasty) and not goal.is_guess(hasty._replace(is_sure=True))
+
+
+def test_a_test_is_tried_without_each_of_its_operations() -> None:
+    all_steps = [Step(0.0, 0, "broadcast", value) for value in (1, 2, 3)]
+    parts = shrink(GIVEN, all_steps, [], Random(1))
+    tried = {tuple(step.value for step in steps(part.operations)) for part in parts}
+    assert tried == {(), (1, 2), (1, 3), (2, 3), (1, 2, 3)}
+
+
 def wrong(folder: Path) -> Path:
     """Writes a node that gives each id twice."""
     return runnable(folder / "twice", f"""#!{sys.executable}
@@ -140,21 +185,40 @@ node.main()
 
 
 def processes(program: Path) -> list[str]:
-    """Returns the command lines that run a program."""
+    """Returns the command lines that run a program, unless they have been killed.
+
+    On busy cores a killed node of a small test ends late, because it has the lowest priority.
+    """
     lines = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with contextlib.suppress(OSError):  # it has ended meanwhile
-            lines.append(path.read_text(errors="replace"))
+            pending = (path.parent / "status").read_bytes().partition(b"ShdPnd:")[2].split()[0]
+            if not int(pending, 16) & SIGKILL_BIT:
+                lines.append(path.read_text(errors="replace"))
     return [line for line in lines if str(program) in line]
 
 
-def started(node: Path, words: str) -> subprocess.Popen[str]:
-    """Starts a test of this node in its folder, with its output in a pipe."""
-    argv = [sys.executable, str(ROOT / "maelstrom"), "test", *words.split(), "--bin", str(node)]
-    return subprocess.Popen(
-        argv, cwd=node.parent, env={**ENVIRONMENT, "MAELSTROM_REPORT": "yes"}, text=True,
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-    )  # fmt: skip
+@pytest.fixture
+def started() -> Iterator[Start]:
+    """Starts a test of a node in the node's folder, with its output in a pipe.
+
+    The command is killed at the end, or when it has not printed in time what a test waits for.
+    """
+    with contextlib.ExitStack() as cleanup:
+
+        def start(node: Path, words: str) -> subprocess.Popen[str]:
+            argv = [sys.executable, ROOT / "maelstrom", "test", *words.split(), "--bin", node]
+            command = cleanup.enter_context(subprocess.Popen(
+                [*map(str, argv)], cwd=node.parent, env={**ENVIRONMENT, "MAELSTROM_REPORT": "yes"},
+                text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            ))  # fmt: skip
+            deadline = threading.Timer(DEADLINE_SECONDS, command.kill)
+            deadline.start()
+            cleanup.callback(deadline.cancel)
+            cleanup.callback(command.kill)
+            return command
+
+        yield start
 
 
 def until(begun: subprocess.Popen[str], text: str) -> str:
@@ -168,7 +232,9 @@ def until(begun: subprocess.Popen[str], text: str) -> str:
     return "".join(lines)
 
 
-def test_the_fault_of_real_nodes_is_seen_while_the_test_runs(tmp_path: Path) -> None:
+def test_the_fault_of_real_nodes_is_seen_while_the_test_runs(
+    tmp_path: Path, started: Start
+) -> None:
     node = wrong(tmp_path)
     begun = started(node, "-w unique-ids --node-count 3 --time-limit 1000 --rate 50")
     out = until(begun, "The test goes on.")
@@ -185,7 +251,7 @@ def test_the_fault_of_real_nodes_is_seen_while_the_test_runs(tmp_path: Path) -> 
     assert {path.name for path in folder.iterdir() if path.is_dir()} == {"node-logs", "small"}
 
 
-def test_ctrl_c_ends_the_search_beside_a_test(tmp_path: Path) -> None:
+def test_ctrl_c_ends_the_search_beside_a_test(tmp_path: Path, started: Start) -> None:
     node = ROOT / "tests" / "nodes" / "broadcast.py"
     link = runnable(tmp_path / "node", f"#!/bin/sh\nexec {sys.executable} {node} {tmp_path}\n")
     begun = started(link, "-w broadcast --node-count 3 --time-limit 1000 --rate 10")
@@ -229,10 +295,10 @@ def test_a_node_that_a_small_test_lacks_is_no_fault(tmp_path: Path) -> None:
     program = "node.on_init(lambda: node.send('n3', {'type': 'hello'}))"
     for word, is_fault in ("", True), ("--small", False):
         run = simulate(tmp_path, program, f"-w echo --time-limit 1 {word}")
-        assert run.facts.broken and bool(failure_of(run)) == is_fault
+        assert run.facts.broken_rule and bool(failure_of(run)) == is_fault
 
 
-def test_it_is_told_at_once_if_no_operation_is_ok(tmp_path: Path) -> None:
+def test_it_is_told_at_once_if_no_operation_is_ok(tmp_path: Path, started: Start) -> None:
     node = wrong(tmp_path)
     node.write_text(node.read_text().replace("generate_ok", "generated"))
     begun = started(node, "-w unique-ids --node-count 1 --time-limit 1000 --rate 50")
@@ -242,15 +308,7 @@ def test_it_is_told_at_once_if_no_operation_is_ok(tmp_path: Path) -> None:
     assert begun.communicate() and begun.returncode
 
 
-def test_it_is_told_if_the_operations_of_a_kind_get_no_reply(tmp_path: Path) -> None:
-    program = "node.on('add', lambda msg: None)\n"
-    program += "node.on('read', lambda msg: node.reply(msg, {'type': 'read_ok', 'value': 0}))"
-    run = simulate(tmp_path, program, "-w g-counter --time-limit 30")
-    assert "No add operation was ok" in reasons.never_ok_so_far(run)
-    assert 'The reply that is wanted: {"type": "add_ok", ' in reasons.never_ok_so_far(run)
-
-
-def test_a_crash_is_told_before_the_search(tmp_path: Path) -> None:
+def test_a_crash_is_told_before_the_search(tmp_path: Path, started: Start) -> None:
     """The node ends with a request that no small test has."""
     node = wrong(tmp_path)
     end = "given.append(msg)\n    if len(given) == 300:\n        import os; os._exit(3)"
@@ -261,7 +319,7 @@ def test_a_crash_is_told_before_the_search(tmp_path: Path) -> None:
     assert begun.communicate() and begun.returncode == 255
 
 
-def test_ctrl_c_ends_only_the_search(tmp_path: Path) -> None:
+def test_ctrl_c_ends_only_the_search(tmp_path: Path, started: Start) -> None:
     node = wrong(tmp_path)
     node.write_text(node.read_text().replace("(len(given) + 1) // 2", "len(given)"))
     begun = started(node, "-w unique-ids --node-count 1 --time-limit 1 --rate 20 --search 1000")
@@ -272,7 +330,7 @@ def test_ctrl_c_ends_only_the_search(tmp_path: Path) -> None:
 
 
 def test_a_search_that_is_asked_for_also_follows_a_test_without_an_ok_operation(
-    tmp_path: Path,
+    tmp_path: Path, started: Start
 ) -> None:
     node = wrong(tmp_path)
     node.write_text(node.read_text().replace('@node.on("generate")', ""))
@@ -280,7 +338,7 @@ def test_a_search_that_is_asked_for_also_follows_a_test_without_an_ok_operation(
     assert "Looking for a small test" in begun.communicate()[0]
 
 
-def test_a_test_without_operations_has_no_small_ones(tmp_path: Path) -> None:
+def test_a_test_without_operations_has_no_small_ones(tmp_path: Path, started: Start) -> None:
     begun = started(wrong(tmp_path), "-w unique-ids --simulate --time-limit 1 --rate 0 --search 9")
     assert "small test" not in begun.communicate()[0]
 

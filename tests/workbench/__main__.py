@@ -14,6 +14,7 @@ from pathlib import Path
 from . import check, serve
 from .clock import Interrupted, interruptible
 from .explain import conclusion, explain, page
+from .explain.judgement import judge_with_rules
 from .files import edn, store
 from .files.finding import Finding
 from .files.history import shorten
@@ -24,10 +25,9 @@ from .run.console import GREEN, RED, YELLOW, Console
 from .run.options import Options, for_test_number
 from .run.record import Record
 from .run.results import ABORTED_PREFIX
-from .run.test import Run
+from .run.test import Runner
 from .search import Search
 from .search.attempt import SmallRun
-from .search.failure import judge_with_rules
 
 MAX_QUIET_REASON_CHARS = 500
 LAST_LINES = {
@@ -57,7 +57,7 @@ def run(options: Options) -> int:
         console.info("workbench", note)
     search = Search(record, console)
     search.before()
-    Run(record, console, None if options.simulate else search.beside).run()
+    Runner(record, console, None if options.simulate else search.beside).run()
     console.info("workbench", "analyzing the history...")
     try:
         verdict = judge_with_rules(record)
@@ -78,7 +78,7 @@ def run(options: Options) -> int:
     if crash := record.facts.crash:
         status, colour = CRASH_STATUS, RED
         last_line = f"{ABORTED_PREFIX}{crash.splitlines()[0].partition(';')[0]}"
-    elif record.facts.cut_short and is_valid is None:
+    elif record.facts.interruption and is_valid is None:
         last_line = "The test was cut short."
     here = f"The results are in {record.folder.relative_to(Path.cwd())}"
     console.print(f"{here}{'; open its report.html in a browser' if has_page else ''}.\n\n")

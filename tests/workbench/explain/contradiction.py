@@ -13,9 +13,9 @@ from ..run.record import Record
 
 def _reason(record: Record) -> Finding | None:
     """Returns the first reason for the verdict, if possible one that names operations."""
-    findings = record.facts.judged
-    if record.facts.early:  # with --strict, a warning may be the reason
-        return next((finding for finding in findings if finding.text == record.facts.broken), None)
+    if record.facts.early_end:  # with --strict, a warning may be the reason
+        return record.facts.violation
+    findings = record.facts.checker_findings
     reasons = [finding for finding in findings if finding.severity == "reason"]
     return min(reasons, key=lambda reason: not reason.operations, default=None)
 
@@ -23,7 +23,9 @@ def _reason(record: Record) -> Finding | None:
 def sentence(record: Record) -> str:
     """Returns why a run failed, with the clients as its messages name them."""
     reason, named_indices = _reason(record), indices(record)
-    why = "\n".join([reason.text, *filter(None, [reason.remedy])]) if reason else record.facts.early
+    why = record.facts.early_end
+    if reason:
+        why = f"{reason.text}\n{reason.remedy}" if reason.remedy else reason.text
     for event in record.history:
         if event.index in named_indices:
             why = re.sub(rf"[Pp]rocess {event.process}\b", record.client_of(event), why)
@@ -42,7 +44,7 @@ def indices(record: Record) -> Sequence[int]:
 def operations(record: Record) -> list[Pair]:
     """Returns the ended operations that the reason names, in the order in which they began."""
     pairs = filter(None, map(record.operations.get, indices(record)))
-    return sorted(pairs, key=lambda pair: pair[1].index)
+    return sorted(pairs, key=lambda pair: pair.invocation.index)
 
 
 def message_ids(record: Record) -> set[int]:

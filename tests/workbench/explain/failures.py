@@ -19,14 +19,14 @@ MAX_ERROR_CHARS = 300
 
 def live(record: Record) -> Iterator[Finding]:
     """Yields the findings that the test made while it ran."""
-    for finding in record.facts.live.values():
+    for finding in record.facts.live_findings.values():
         is_fault = finding.severity == "warning"
         yield replace(finding, severity=record.cause_or("warning")) if is_fault else finding
 
 
 def failures(record: Record) -> Iterator[Finding]:
     """Reports the errors after which nodes went on. In an invalid run they come first."""
-    for finding in failures_in_logs(record.folder, record.facts.early):
+    for finding in failures_in_logs(record.folder, record.facts.early_end):
         yield replace(finding, severity=record.cause_or("note"))
 
 

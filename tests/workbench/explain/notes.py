@@ -31,7 +31,7 @@ def isolated_nodes(record: Record) -> Iterator[Finding]:
     users_by_service = Counter(dest for _, dest in links if dest in SERVICE_TYPES)
     shares_service = any(users > 1 for users in users_by_service.values())
     has_direct_link = any(SERVICE_TYPES.keys().isdisjoint(link) for link in links)
-    if record.facts.early or has_direct_link or shares_service:
+    if record.facts.early_end or has_direct_link or shares_service:
         return
     nodes = record.options.node_ids
     if len(nodes) > 1 and record.workload.is_stateful and record.history and record.is_whole:
@@ -65,9 +65,9 @@ def missed_rate(record: Record) -> Iterator[Finding]:
     # The last operation may be due so close to the end that it is not started.
     minimum = MIN_RATE_SHARE * options.rate * options.time_limit - 1
     is_kept = options.operations or invocations >= minimum
-    if not (record.facts.early or options.rate or record.history):
+    if not (record.facts.early_end or options.rate or record.history):
         yield Finding("The clients sent nothing, because of --rate 0.", severity="note")
-    if record.facts.early or is_kept:
+    if record.facts.early_end or is_kept:
         return
     timeouts = sum(op.error in TIMED_OUT for op in events)
     remark = f"; {timeouts:,} timed out" if timeouts else ""

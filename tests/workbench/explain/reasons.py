@@ -32,18 +32,17 @@ DATA_ERRORS = {Keyword(ERRORS[code][0]) for code in (20, 21, 22)}  # such as key
 def reasons(record: Record) -> Iterator[Finding]:
     """Yields the reasons for the verdict: a broken rule, an early end, or the checker's."""
     facts = record.facts
-    if facts.broken:  # by a warning of the checker, by a rule of Raft, or during the run
-        matches = (finding for finding in facts.judged if finding.text == facts.broken)
-        violation = next(matches, Finding(facts.broken, time=facts.end))
-        yield replace(violation, text=f"Broken rule: {facts.broken}", severity="reason")
+    if facts.broken_rule:  # by a warning of the checker, by a rule of Raft, or during the run
+        violation = facts.violation or Finding(facts.broken_rule, time=facts.end)
+        yield replace(violation, text=f"Broken rule: {facts.broken_rule}", severity="reason")
     if facts.crash:
         text = f"{ABORTED_PREFIX}{facts.crash}"
         yield Finding(text, severity="reason", node=facts.node, time=facts.end, topic="crash")
-    if facts.cut_short:
-        yield Finding(f"The run was {facts.cut_short}.", severity="reason")
+    if facts.interruption:
+        yield Finding(f"The run was {facts.interruption}.", severity="reason")
     # If a node has ended the run, it does not matter that there was nothing to judge.
-    findings = [finding for finding in facts.judged if finding.text != facts.broken]
-    if facts.broken or facts.crash:
+    findings = [finding for finding in facts.checker_findings if finding.text != facts.broken_rule]
+    if facts.broken_rule or facts.crash:
         findings = [finding for finding in findings if finding.operations]
     if get(record.results, "stats", "valid?") is False:  # `never_ok` says it
         findings = [finding for finding in findings if finding.topic != UNJUDGED_TOPIC]
@@ -61,7 +60,7 @@ def never_ok(record: Record) -> Iterator[Finding]:
     """Reports each kind of operation that was never ok, and a missed --availability."""
     events = clients(record.history)
     ok_kinds, kinds = {op.f for op in events if op.type == "ok"}, {op.f for op in events}
-    if record.facts.early or (
+    if record.facts.early_end or (
         record.options.is_small and get(record.results, "stats", "valid?") is True
     ):
         return
@@ -114,7 +113,7 @@ def many_failures(record: Record) -> Iterator[Finding]:
     events = clients(record.history)
     completions = [op for op in events if op.type != "invoke"]
     failures = [op for op in completions if op.type != "ok" and not _is_data_error(op)]
-    if record.facts.early or record.options.is_small:
+    if record.facts.early_end or record.options.is_small:
         return
     if not all(get(record.results, part, "valid?") for part in ("stats", "availability")):
         return  # `never_ok` says it
@@ -162,7 +161,7 @@ def _describe_error(error: Body) -> str:
 
 def client_names(record: Record) -> Iterator[Finding]:
     """Names the clients of the processes in the reasons, as messages do, and their nodes."""
-    indices = {index for finding in record.facts.judged for index in finding.operations}
+    indices = {index for finding in record.facts.checker_findings for index in finding.operations}
     names = {int(op.process): f"{record.client_of(op)} of {record.options.node_of(int(op.process))}"
              for op in record.history if op.index in indices}  # fmt: skip
     if names and record.options.node_count > 1:

@@ -100,7 +100,7 @@ def _needed_requests(record: Record) -> Iterator[tuple[Unanswered, Call]]:
     In a whole run they are those of operations that were never ok, and the last reads.
     """
     timeouts = {call.request.id: (timeout, call) for timeout, call in record.unanswered}
-    if record.facts.early:
+    if record.facts.early_end:
         yield from timeouts.values()
         return
     events = clients(record.history)
@@ -153,7 +153,7 @@ def _stuck_output(record: Record, timeout: Unanswered, call: Call) -> Finding | 
     elif request.type == "init" and not (
         pipes.deaf_since is not None  # `_unread_input` tells it
         or record.sent_by(node, request.sent, timeout.time)
-        or f"{node} src" in record.facts.live  # it sent under other names
+        or f"{node} src" in record.facts.live_findings  # it sent under other names
     ):
         why = f"nothing has come from its stdout. Answer init, and flush stdout {HOW_TO_FLUSH}"
         remedy = describe_expected_reply(request.content)
@@ -220,7 +220,7 @@ def _absent_node(record: Record, timeout: Unanswered, call: Call) -> Finding | N
     That says nothing about why a run ended early.
     """
     request, node = call.request, call.request.dest
-    if record.facts.early:
+    if record.facts.early_end:
         return None
     if request.lost:
         text = f"{node} was down, and did not get {request.shown}"

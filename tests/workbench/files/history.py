@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..clock import SECOND
 from . import edn
@@ -57,7 +57,11 @@ class Op:
         return self.extras.get(Keyword(name)) if self.extras else None
 
 
-Pair = tuple[Op, Op]  # a completion and its invocation
+class Pair(NamedTuple):
+    """The two events of an operation that has ended."""
+
+    completion: Op
+    invocation: Op
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +121,7 @@ def paired(ops: Iterable[Op], pending: dict[int | str, Op] | None = None) -> Ite
                     f"process {op.process} completes a {op.f} (index {op.index}) that it did not "
                     "invoke"
                 )
-            yield op, invocation
+            yield Pair(op, invocation)
 
 
 def operations(ops: Iterable[Op], until: int = 0) -> list[Operation]:

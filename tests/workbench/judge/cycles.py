@@ -34,7 +34,7 @@ class Graph:
     """The dependency graph of transactions. A vertex is the index of a completion."""
 
     def __init__(self, pairs: Iterable[Pair], labels: Sequence[int]) -> None:
-        self.pairs = {pair[0].index: pair for pair in pairs}
+        self.pairs = {pair.completion.index: pair for pair in pairs}
         self.labels = (*labels, PROCESS, REALTIME)  # an edge is named after its first reason here
         self.out: Adjacency = {vertex: {} for vertex in self.pairs}
         self.why: dict[tuple[int, int, int], Access] = {}  # by vertices and reason

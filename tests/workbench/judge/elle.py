@@ -420,7 +420,7 @@ def _explain(graph: Graph, cycle: Sequence[int]) -> Anomaly:
     """Explains a cycle with a numbered list of its steps, and a drawing."""
     labels = graph.reasons(cycle)
     type, count = cycles.type_of(labels), len(cycle)
-    txns = [graph.pairs[vertex][0] for vertex in cycle]
+    txns = [graph.pairs[vertex].completion for vertex in cycle]
     subject = f"these {count} transactions have" if count > 1 else "this transaction has"
     steps: list[tuple[str, str]] = []
     for number, label in enumerate(labels):

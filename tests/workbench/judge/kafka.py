@@ -47,11 +47,11 @@ from typing import Any
 from ..clock import SECOND
 from ..files.edn import Keyword, identity, keyed
 from ..files.finding import Finding
-from ..files.history import Op, clients, show
+from ..files.history import Op, Pair, clients, show
 from .clojure import clojure_sorted
 from .cycles import WR, Access, Graph
 from .elle import EMPTY_GRAPH, Anomaly, cycle_anomalies, link_realtime
-from .kafka_log import Event, History, Key, Message
+from .kafka_log import Event, History, Key, Payload
 from .verdict import Verdict, missing, reason, type_change_note
 
 ALLOWED_ERRORS = {"int-send-skip"}
@@ -109,7 +109,7 @@ class ErrorSearch(History):
     def _offset_errors(self) -> Iterator[Anomaly]:
         """Finds offsets with several messages, and messages at several offsets."""
         for key, log in self.logs.items():
-            places: dict[Message, list[int]] = defaultdict(list)
+            places: dict[Payload, list[int]] = defaultdict(list)
             for offset in log.offset_at:
                 messages = log.offsets[offset]
                 for message in messages:
@@ -177,7 +177,7 @@ class ErrorSearch(History):
         operation is the first one with a key, and only polls it, its messages count as unseen.
         """
         acknowledged = [event for event in self.completions if event.op.type == "ok"]
-        unseen: dict[Key, set[Message]] = defaultdict(set)
+        unseen: dict[Key, set[Payload]] = defaultdict(set)
         for event in acknowledged:
             for key, message in event.sends():
                 if message not in self.seen.get(key, ()):
@@ -222,7 +222,7 @@ class ErrorSearch(History):
             else:
                 yield error(f"{scope}nonmonotonic-{f}", f"{words}.", *events)
 
-    def _consecutive_messages(self) -> Iterator[tuple[list[Event], str, Key, Message, Message]]:
+    def _consecutive_messages(self) -> Iterator[tuple[list[Event], str, Key, Payload, Payload]]:
         """Yields each two messages that a process polls, or sends, one after the other.
 
         Each item is (the one or two events, "poll" or "send", key, earlier message, later message).
@@ -259,7 +259,7 @@ class ErrorSearch(History):
 
     def _cycles(self) -> Iterator[Anomaly]:
         """Finds cycles of two relations: a poll shows a send; one ended before another began."""
-        graph = Graph(((event.op, event.invocation) for event in self.completions), [WR])
+        graph = Graph((Pair(event.op, event.invocation) for event in self.completions), [WR])
         for (key, message), events in self.pollers.items():
             if writer := self.sender.get((key, message)):
                 for event in events:
@@ -289,6 +289,6 @@ def error(type: str, words: str, *events: Event) -> Anomaly:
     return Anomaly(type, f"{type}: {words}", [event.op for event in events])
 
 
-def abbreviate(messages: Sequence[Message]) -> str:
+def abbreviate(messages: Sequence[Payload]) -> str:
     text = ", ".join(map(show, messages[:5]))
     return f"{text}, ..." if len(messages) > 5 else text

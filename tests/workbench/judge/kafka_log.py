@@ -15,8 +15,8 @@ from .verdict import at
 OPERATIONS_WITH_MICRO_OPS = ("send", "poll", "txn")
 
 Key = Any  # an identity, like a message
-Message = Any
-Messages = dict[Key, list[tuple[int | None, Message]]]  # with their offsets; None if unknown
+Payload = Any
+Payloads = dict[Key, list[tuple[int | None, Payload]]]  # with their offsets; None if unknown
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -25,25 +25,25 @@ class Event:
 
     op: Op
     invocation: Op  # the invocation of a completion, or the invocation itself
-    sent: Messages
-    polled: Messages
+    sent: Payloads
+    polled: Payloads
 
     def __str__(self) -> str:
         return f"process {self.op.process}'s {self.op.f} {at(self.op)}"
 
-    def sends(self) -> Iterator[tuple[Key, Message]]:
+    def sends(self) -> Iterator[tuple[Key, Payload]]:
         return ((key, message) for key, pairs in self.sent.items() for _, message in pairs)
 
-    def polls(self) -> Iterator[tuple[Key, Message]]:
+    def polls(self) -> Iterator[tuple[Key, Payload]]:
         return ((key, message) for key, pairs in self.polled.items() for _, message in pairs)
 
-    def of_kind(self, f: str) -> Messages:
+    def of_kind(self, f: str) -> Payloads:
         """Returns the messages that the event polls (for "poll"), or sends."""
         return self.polled if f == "poll" else self.sent
 
 
 # The messages at each offset, and the first event that has them there.
-Offsets = dict[int, dict[Message, Event]]
+Offsets = dict[int, dict[Payload, Event]]
 
 
 class Log:
@@ -52,10 +52,10 @@ class Log:
     def __init__(self, offsets: Offsets) -> None:
         self.offsets = offsets
         self.offset_at = sorted(offsets)  # the offset of each position
-        self.messages: list[Message] = []  # the message at each position
-        self.position: dict[Message, int] = {}  # a message's last index in `messages`
-        self.first_position: dict[Message, int] = {}  # also of messages that share an offset
-        self.last_position: dict[Message, int] = {}  # also of messages that share an offset
+        self.messages: list[Payload] = []  # the message at each position
+        self.position: dict[Payload, int] = {}  # a message's last index in `messages`
+        self.first_position: dict[Payload, int] = {}  # also of messages that share an offset
+        self.last_position: dict[Payload, int] = {}  # also of messages that share an offset
         for position, offset in enumerate(self.offset_at):
             # If there are several messages at one offset, the first in Jepsen's set of them counts.
             message = min(offsets[offset], key=set_order_key)
@@ -65,19 +65,19 @@ class Log:
                 self.first_position.setdefault(other, position)
                 self.last_position[other] = position
 
-    def offset(self, message: Message) -> int:
+    def offset(self, message: Payload) -> int:
         """Returns the offset of a message that has a position."""
         return self.offset_at[self.position[message]]
 
-    def first_offset(self, message: Message) -> int:
+    def first_offset(self, message: Payload) -> int:
         return self.offset_at[self.first_position[message]]
 
-    def distance(self, before: Message, after: Message) -> int:
+    def distance(self, before: Payload, after: Payload) -> int:
         """Returns the distance from one message to another; 1 if a position is unknown."""
         start, end = self.position.get(before), self.position.get(after)
         return 1 if start is None or end is None else end - start
 
-    def between(self, before: Message, after: Message) -> list[Message]:
+    def between(self, before: Payload, after: Payload) -> list[Payload]:
         """Returns the messages at the positions between two messages."""
         return self.messages[self.position[before] + 1 : self.position[after]]
 
@@ -99,8 +99,8 @@ class History:
         # For each key and message: the completion of its send, and those of the polls that show it.
         self.sender = {message: event for event in self.completions for message in event.sends()}
         self.invoked = {message for event in self.events for message in event.sends()}
-        self.pollers: dict[tuple[Key, Message], list[Event]] = defaultdict(list)
-        self.seen: dict[Key, set[Message]] = {}  # messages shown by ok polls
+        self.pollers: dict[tuple[Key, Payload], list[Event]] = defaultdict(list)
+        self.seen: dict[Key, set[Payload]] = {}  # messages shown by ok polls
         for event in self.completions:
             for key, message in event.polls():
                 self.pollers[key, message].append(event)
@@ -131,10 +131,10 @@ class History:
         return event.op.type == "ok"
 
 
-def _micro_ops(op: Op) -> tuple[Messages, Messages]:
+def _micro_ops(op: Op) -> tuple[Payloads, Payloads]:
     """Returns the messages that an event sends and polls. Raises HistoryError for other values."""
-    sent: Messages = {}
-    polled: Messages = {}
+    sent: Payloads = {}
+    polled: Payloads = {}
     try:
         for name, *rest in op.value or []:
             if name == Keyword("send"):

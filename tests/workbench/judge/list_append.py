@@ -31,7 +31,7 @@ from itertools import pairwise
 from typing import Any
 
 from ..files.edn import Symbol
-from ..files.history import HistoryError, Op
+from ..files.history import HistoryError, Op, Pair
 from .clojure import in_hash_set_order
 from .cycles import RW, WR, WW, Graph
 from .elle import Anomaly, Evidence, Versions, anomaly, decide, non_cycle_anomalies
@@ -54,7 +54,7 @@ def analyse(ops: Sequence[Op]) -> Evidence:
     reads = _distinct_reads(history)
     orders = {key: list(dict.fromkeys(lists[-1])) for key, lists in reads.items()}
     _verify_appended(history, orders)
-    graph = Graph(((txn.op, txn.invocation) for txn in history.possible), (WW, WR, RW))
+    graph = Graph((Pair(txn.op, txn.invocation) for txn in history.possible), (WW, WR, RW))
     _versions(history, orders).link(graph)
     anomalies = [
         *non_cycle_anomalies(history, "append"),

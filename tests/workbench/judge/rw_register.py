@@ -42,7 +42,7 @@ from itertools import accumulate
 from typing import Any
 
 from ..files.finding import Finding
-from ..files.history import HistoryError, Op
+from ..files.history import HistoryError, Op, Pair
 from .cycles import RW, WR, WW, Graph, components
 from .elle import Anomaly, Evidence, Versions, anomaly, decide, non_cycle_anomalies
 from .transactions import Transactions, Txn, external_mops, show, transactions
@@ -64,7 +64,7 @@ def analyse(ops: Sequence[Op]) -> Evidence:
         examples = " and ".join(map(show, types.values()))
         raise HistoryError(f"keys have several types, such as {examples}")
     versions, cyclic = _versions(history)
-    graph = Graph(((txn.op, txn.invocation) for txn in history.possible), (WR, WW, RW))
+    graph = Graph((Pair(txn.op, txn.invocation) for txn in history.possible), (WR, WW, RW))
     versions.link(graph, loops=True)
     anomalies = [
         *non_cycle_anomalies(history, "w"),

@@ -65,8 +65,8 @@ class Element:
     @property
     def outcome(self) -> str:
         """`stable`, `lost` or `never-read`."""
-        present = self.last_present[1].index if self.last_present else -1
-        absent = self.last_absent[1].index if self.last_absent else -1
+        present = self.last_present.invocation.index if self.last_present else -1
+        absent = self.last_absent.invocation.index if self.last_absent else -1
         if present > absent:
             return "stable"
         return "lost" if self.known and absent > self.known.index else "never-read"
@@ -87,7 +87,7 @@ class Element:
             "stable-latency": self.latency,
             "lost-latency": None,
             "known": to_map(self.known) if self.known else None,
-            "last-absent": to_map(self.last_absent[1]) if self.last_absent else None,
+            "last-absent": to_map(self.last_absent.invocation) if self.last_absent else None,
         })  # fmt: skip
 
 
@@ -120,8 +120,8 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
         for op in events
         if op.type == "invoke" and op.f in ADD_OPERATIONS
     }
-    oks = [pair for pair in paired(events) if pair[0].type == "ok"]
-    reads = [pair for pair in oks if pair[1].f == "read"]
+    oks = [pair for pair in paired(events) if pair.completion.type == "ok"]
+    reads = [pair for pair in oks if pair.invocation.f == "read"]
     _find_known(elements, oks)
     _find_last(elements, reads)
 
@@ -230,10 +230,10 @@ def _find_last(elements: dict[Any, Element], reads: list[Pair]) -> None:
     by_add = sorted(elements, key=lambda name: elements[name].add.index)
     add_indices = [elements[name].add.index for name in by_add]
     no_present, no_absent = set(by_add), set(by_add)
-    for read in sorted(reads, key=lambda read: read[1].index, reverse=True):
-        names = set(_identities(read[0]))
-        added = by_add[: bisect(add_indices, read[0].index)]  # before the read ended
-        present = {name for name in no_present & names if elements[name].add.index < read[0].index}
+    for read in sorted(reads, key=lambda read: read.invocation.index, reverse=True):
+        names, end = set(_identities(read.completion)), read.completion.index
+        added = by_add[: bisect(add_indices, end)]  # before the read ended
+        present = {name for name in no_present & names if elements[name].add.index < end}
         absent = no_absent.intersection(added) - names
         for name in present:
             elements[name].last_present = read

@@ -65,20 +65,26 @@ class Facts:
     """The data of a run that no other file holds. facts.json stores it with the options."""
 
     unanswered: list[Unanswered] = field(default_factory=list)  # the first time-outs of the run
-    live: dict[str, Finding] = field(default_factory=dict)  # found live, by topic
-    judged: list[Finding] = field(default_factory=list)  # found by the checker
+    live_findings: dict[str, Finding] = field(default_factory=dict)  # by topic
+    checker_findings: list[Finding] = field(default_factory=list)
     clients: list[str] = field(default_factory=list)  # the client's id for each history event
-    broken: str = ""  # the rule that a node has broken; the run is invalid then
+    broken_rule: str = ""  # the rule that a node has broken; the run is invalid then
     crash: str = ""  # why the run was aborted
-    cut_short: str = ""  # the signal that interrupted the run, and when
+    interruption: str = ""  # the signal that interrupted the run, and when
     start: int = 0  # ns; when operations may start
     end: int = 0  # ns; when the run ended
     node: str = ""  # the node that ended the run, by a broken rule or with its process
 
     @property
-    def early(self) -> str:
+    def early_end(self) -> str:
         """Why the run ended early; "" if it did not."""
-        return self.broken or self.crash or self.cut_short
+        return self.broken_rule or self.crash or self.interruption
+
+    @property
+    def violation(self) -> Finding | None:
+        """The checker's finding on the broken rule; None if the rule was found broken live."""
+        matches = (finding for finding in self.checker_findings if finding.text == self.broken_rule)
+        return next(matches, None)
 
 
 @dataclass
@@ -93,7 +99,7 @@ class Call:
         return bool(self.reply and self.reply.received and self.reply.received[0] <= time)
 
 
-class Index(Generic[Value]):
+class CachedQuery(Generic[Value]):
     """A property of a record. It is cached until the history or the journal grows."""
 
     def __init__(self, compute: Callable[[Any], Value]) -> None:
@@ -101,9 +107,9 @@ class Index(Generic[Value]):
 
     def __get__(self, record: Record, _: type[Record]) -> Value:
         state = len(record.history), record.journal.count
-        entry = record.indexes.get(self)
+        entry = record.query_cache.get(self)
         if not entry or entry[0] != state:
-            entry = record.indexes[self] = state, self._compute(record)
+            entry = record.query_cache[self] = state, self._compute(record)
         value: Value = entry[1]
         return value
 
@@ -122,7 +128,7 @@ class Record:
     # Kept in memory only, and in no file
     steps: list[Step] = field(default_factory=list)  # all operations but the final reads
     states: dict[str, State] = field(default_factory=dict)  # by node: its last reported state
-    indexes: dict[Index[Any], tuple[Any, Any]] = field(default_factory=dict, init=False)
+    query_cache: dict[CachedQuery[Any], tuple[Any, Any]] = field(default_factory=dict, init=False)
 
     @classmethod
     def read(cls, folder: Path) -> Record:
@@ -156,7 +162,7 @@ class Record:
         }
         if store.wants_report():
             form = {"options": {**vars(self.options), "assumptions": None}, **asdict(self.facts)}
-            form["live"] = [*form["live"].values()]
+            form["live_findings"] = [*form["live_findings"].values()]
             texts[FACTS_FILE] = json.dumps(form, default=str)
             if self.journal:
                 texts[journal.FILE_NAME] = "".join(self.journal.to_jsonl())
@@ -204,12 +210,12 @@ class Record:
         """Returns the id of the client that performed an operation."""
         return self.facts.clients[event.index]
 
-    @Index
+    @CachedQuery
     def messages(self) -> list[Sent]:
         """The messages that were kept, in the order of sending."""
         return [*self.journal.values()]
 
-    @Index
+    @CachedQuery
     def gap(self) -> tuple[float, float]:
         """The time span whose messages were dropped: a long run keeps only its first and last.
 
@@ -220,18 +226,18 @@ class Record:
                 return before.sent, after.sent
         return math.inf, math.inf
 
-    @Index
+    @CachedQuery
     def is_whole(self) -> bool:
         """Whether all messages were kept, each with its whole body."""
         return self.gap[0] == math.inf and all(message.is_whole for message in self.messages)
 
-    @Index
+    @CachedQuery
     def between_servers(self) -> list[Sent]:
         """The messages of nodes to each other and to services, and the replies."""
         servers = {*self.options.node_ids, *SERVICE_TYPES}
         return [message for message in self.messages if servers >= {message.src, message.dest}]
 
-    @Index
+    @CachedQuery
     def calls(self) -> dict[int, Call]:
         """The requests of clients and nodes, by the id of their message."""
         calls, latest = dict[int, Call](), dict[tuple[str, str], Call]()  # by sender and msg_id
@@ -247,12 +253,12 @@ class Record:
                 calls[message.id] = latest[message.src, str(message.msg_id)] = Call(message)
         return calls
 
-    @Index
+    @CachedQuery
     def request_by_reply(self) -> dict[int, Sent]:
         """The request that each reply answers, by the id of the reply."""
         return {call.reply.id: call.request for call in self.calls.values() if call.reply}
 
-    @Index
+    @CachedQuery
     def _sent(self) -> dict[str, list[Sent]]:
         by_sender: dict[str, list[Sent]] = defaultdict(list)
         for message in self.messages:
@@ -265,7 +271,7 @@ class Record:
         first = bisect_left(messages, start, key=lambda message: message.sent)
         return messages[first : bisect_right(messages, end, key=lambda message: message.sent)]
 
-    @Index
+    @CachedQuery
     def operations(self) -> dict[int, Pair]:
         """The ended operations, by the indices of both events."""
         pairs = [*paired(clients(self.history))]
@@ -278,7 +284,7 @@ class Record:
         calls = [self.calls[message.id] for message in messages if message.id in self.calls]
         return calls[-1] if calls else None
 
-    @Index
+    @CachedQuery
     def unanswered(self) -> list[tuple[Unanswered, Call]]:
         """The requests that got no reply in time, if all messages until then were kept."""
         start, end = self.gap
@@ -296,8 +302,9 @@ def _facts(folder: Path) -> tuple[Options, Facts]:
     try:
         options = form.pop("options")
         del options["assumptions"]
-        form["live"] = {finding["topic"]: Finding(**finding) for finding in form["live"]}
-        form["judged"] = [Finding(**finding) for finding in form["judged"]]
+        live_findings = (Finding(**finding) for finding in form["live_findings"])
+        form["live_findings"] = {finding.topic: finding for finding in live_findings}
+        form["checker_findings"] = [Finding(**finding) for finding in form["checker_findings"]]
         for request in form["unanswered"]:
             request["pipes"] = {name: Pipes(**pipes) for name, pipes in request["pipes"].items()}
         form["unanswered"] = [Unanswered(**request) for request in form["unanswered"]]

@@ -24,16 +24,16 @@ def judge_run(record: Record) -> Verdict:
     A run is at best unknown if it was cut short, or if its analysis is interrupted.
     """
     events, options, facts = clients(record.history), record.options, record.facts
-    is_complete = not facts.early  # also if only the analysis is interrupted
+    is_complete = not facts.early_end  # also if only the analysis is interrupted
     try:
         with interruptible():
             verdict = judge_history(options.workload, record.history, options, not is_complete)
     except Interrupted as signal:
-        facts.cut_short = f"cut short by {signal} during the analysis, so nothing was judged"
+        facts.interruption = f"cut short by {signal} during the analysis, so nothing was judged"
         verdict = Verdict.of(None, {})
-    if options.strict and verdict.warnings and not facts.broken:
-        facts.broken = verdict.warnings[0]
-    problems = [facts.broken] if facts.broken else []
+    if options.strict and verdict.warnings and not facts.broken_rule:
+        facts.broken_rule = verdict.warnings[0]
+    problems = [facts.broken_rule] if facts.broken_rule else []
     if facts.crash:
         problems.append(ABORTED_PREFIX + facts.crash)
     parts: Results = {
@@ -51,16 +51,16 @@ def judge_run(record: Record) -> Verdict:
         parts[Keyword("stats")][VALID] = True
         if verdict.valid is None and not any(op.type == "ok" for op in answers):
             parts[Keyword("workload")][VALID] = True  # nothing was judged
-    if facts.cut_short:  # enough operations might have been ok in a complete run
+    if facts.interruption:  # enough operations might have been ok in a complete run
         for name in (Keyword("stats"), Keyword("availability")):
             if parts[name][VALID] is False:
                 parts[name][VALID] = UNKNOWN
-        why = f"The run was {facts.cut_short}"
+        why = f"The run was {facts.interruption}"
         entries = {"valid?": UNKNOWN, "why": why, "history-complete?": is_complete}
         parts[Keyword("cut-short")] = keyed(entries)
     valid = merge(part[VALID] for part in parts.values())
     parts[VALID] = UNKNOWN if valid is None else valid
-    record.results, facts.judged = parts, verdict.findings
+    record.results, facts.checker_findings = parts, verdict.findings
     return Verdict(valid, parts, verdict.findings, verdict.files)
 
 

@@ -41,7 +41,7 @@ MAX_BURST_SECONDS = 0.5  # the operations of this much time may start together
 MAX_LAG_SECONDS = 0.1  # operations that are overdue by more are skipped
 
 
-class Run:
+class Runner:
     """Runs one test and fills its record. The record's folder must contain a folder node-logs.
 
     `beside()` is a background task: it starts with the first operation, and ends with the test.
@@ -73,9 +73,9 @@ class Run:
         except Interrupted as signal:
             when = f"after {facts.end / SECOND:.1f} s, and the verdict covers what was recorded"
             when = when if self.record.history else "before its start"
-            facts.cut_short = f"cut short by {signal} {when}"
+            facts.interruption = f"cut short by {signal} {when}"
         except Broken as broken:
-            facts.broken, facts.node = str(broken), broken.node_id
+            facts.broken_rule, facts.node = str(broken), broken.node_id
         except Aborted as aborted:
             facts.crash, facts.node = str(aborted), aborted.node_id
         self.console.progress("")

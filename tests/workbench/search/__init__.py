@@ -39,7 +39,7 @@ from . import report
 from .attempt import SmallRun, until_failure
 from .failure import Failure, failure_of
 from .finder import POLL_SECONDS, serve
-from .goal import Order
+from .goal import SearchRequest
 from .shared import in_arguments
 from .workers import Background
 
@@ -76,13 +76,13 @@ class Search:
         self._console.info("workbench", f"no small tests, whose nodes would share {shared}{advice}")
         self._is_enabled = False
 
-    def _send_order(self, order: Order) -> Connection:
-        """Sends an order to the process, which is started if need be. Returns its pipe."""
+    def _send(self, request: SearchRequest) -> Connection:
+        """Sends a request to the process, which is started if need be. Returns its pipe."""
         if not self._background:
             folder = Path(tempfile.mkdtemp(prefix="small-"))  # short, as nodes may limit a path
             self._background = Background(partial(serve, folder), folder)
         with suppress(ConnectionError):
-            self._background.pipe.send(order)
+            self._background.pipe.send(request)
         return self._background.pipe
 
     def before(self) -> None:
@@ -93,7 +93,7 @@ class Search:
         options = self._test.options
         if self._is_enabled and not options.simulate and options.time_limit >= MIN_TIME_LIMIT:
             head_start = min(MAX_HEAD_START, options.time_limit / 6)
-            if self._send_order(Order(self._short_test)).poll(head_start):
+            if self._send(SearchRequest(self._short_test)).poll(head_start):
                 self._receive()
 
     async def beside(self) -> None:
@@ -111,12 +111,12 @@ class Search:
             if self._background and startup is None:
                 startup = startup_seconds(self._test)
                 if startup is not None:
-                    self._send_order(Order(self._short_test, startup))
+                    self._send(SearchRequest(self._short_test, startup))
             if self._background and self._background.pipe.poll():
                 self._receive()
 
     def _first_fault(self) -> str:
-        findings = self._test.facts.live.values()
+        findings = self._test.facts.live_findings.values()
         return next((str(finding) for finding in findings if finding.severity == "warning"), "")
 
     def _never_ok(self) -> str:
@@ -149,8 +149,8 @@ class Search:
         If neither is short, the search goes on. Files of a small test are in the folder of the
         given one.
         """
-        run, wanted = self._test, failure_of(self._test)
-        lines = [] if self.best else report.of_given_run(run)
+        record, wanted = self._test, failure_of(self._test)
+        lines = [] if self.best else report.of_given_run(record)
         if self._is_worth_searching(wanted, lines):
             self._search_after_test(wanted)
         if self._background:
@@ -158,53 +158,53 @@ class Search:
         if self.best and not self._was_shown:
             if wanted and not self.best.failure.is_like(wanted):
                 self._console.print("No small test failed in the same way, but one in another way:")
-            self._console.print(report.of_small_run(self.best, run.folder))
+            self._console.print(report.of_small_run(self.best, record.folder))
         elif lines:
             self._console.print("\n".join(["", *lines, ""]))
         if self.best:
             with suppress(OSError):
-                page.write(run.folder / store.SMALL_RUN_FOLDER)
+                page.write(record.folder / store.SMALL_RUN_FOLDER)
         return self.best
 
     def _is_worth_searching(self, wanted: Failure | None, lines: list[str]) -> bool:
         """Tells whether to search after the test, which has this failure and these lines."""
-        run, options = self._test, self._test.options
-        if self.best or not self._is_enabled or run.facts.cut_short or self._console.lost:
+        record, options = self._test, self._test.options
+        if self.best or not self._is_enabled or record.facts.interruption or self._console.lost:
             return False
         if wanted:
-            is_short = len(run.messages) <= SHORT_RUN_LINES or 0 < len(lines) <= SHORT_RUN_LINES
-            return bool(run.steps) and not is_short
-        # Many tests do the same as a search.
-        return options.search is not None or (run.valid is True and options.test_count == 1)
+            is_short = len(record.messages) <= SHORT_RUN_LINES or 0 < len(lines) <= SHORT_RUN_LINES
+            return bool(record.steps) and not is_short
+        # With --test-count, the user already tries many seeds, so only --search asks for more.
+        return options.search is not None or (record.valid is True and options.test_count == 1)
 
     def _search_after_test(self, wanted: Failure | None) -> None:
         """Searches after a test. Ctrl-C ends only the search."""
-        run = self._test
-        seconds = run.options.search or _default_seconds(run)
+        record = self._test
+        seconds = record.options.search or _default_seconds(record)
         if not seconds:
-            if (get(run.results, "availability", "ok-fraction") or 0) > HEALTHY_OK_SHARE:
+            if (get(record.results, "availability", "ok-fraction") or 0) > HEALTHY_OK_SHARE:
                 self._console.print("Rare faults may hide here: --search 60 looks for them.")
             return
         with suppress(Interrupted), interruptible():
             what = "Looking for a small test that fails" + (", too" if wanted else "")
             self._console.print(f"{what}: up to {seconds:g} s, or until Ctrl-C")
             self._console.flush()
-            startup = startup_seconds(run) or 0.0
-            self._send_order(Order(until_failure(run), startup, seconds, wanted))
+            startup = startup_seconds(record) or 0.0
+            self._send(SearchRequest(until_failure(record), startup, seconds, wanted))
             self._receive()
         if self._test_count and self._is_enabled and not self.best:
             self._console.print(f"None of {self._test_count:,} small tests failed.")
 
 
-def _default_seconds(run: Record) -> float:
+def _default_seconds(record: Record) -> float:
     """Returns how long to search after a test without --search."""
-    if run.valid is True:
-        return 5.0 if run.options.simulate else 0.0
-    return 10.0 if run.options.simulate else 15.0
+    if record.valid is True:
+        return 5.0 if record.options.simulate else 0.0
+    return 10.0 if record.options.simulate else 15.0
 
 
-def startup_seconds(run: Record) -> float | None:
+def startup_seconds(record: Record) -> float | None:
     """Returns the seconds until the first operation of a run was ok."""
-    times = (op.time for op in run.history if op.type == "ok")
+    times = (op.time for op in record.history if op.type == "ok")
     first = next(times, None)
-    return None if first is None else (first - run.facts.start) / SECOND
+    return None if first is None else (first - record.facts.start) / SECOND

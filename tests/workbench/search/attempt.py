@@ -14,6 +14,7 @@ from typing import NamedTuple
 from ..clock import SECOND, Stop
 from ..explain import contradiction
 from ..explain.failures import failures_in_logs
+from ..explain.judgement import judge_with_rules
 from ..explain.listing import listing
 from ..explain.listing.lines import Line
 from ..files.history import clients
@@ -21,8 +22,8 @@ from ..files.journal import Journal, Message
 from ..run.options import Options, words
 from ..run.record import Record
 from ..run.schedule import Step
-from ..run.test import Run
-from .failure import Failure, failure_of, judge_with_rules
+from ..run.test import Runner
+from .failure import Failure, failure_of
 from .trials import MIN_SECONDS, rounded
 
 MAX_MESSAGES = 10_000  # of a small test; one that has more is stopped
@@ -68,16 +69,16 @@ class LimitedJournal(Journal):
 def attempt(options: Options, folder: Path) -> SmallRun | None:
     """Runs a test in a folder of its own, which stays only if the test fails."""
     (folder / "node-logs").mkdir(parents=True)
-    run, small, waited = Record(options, folder, journal=LimitedJournal()), None, _core_wait()
+    record, small, waited = Record(options, folder, journal=LimitedJournal()), None, _core_wait()
     try:
         with _inside(folder):
-            Run(run).run()
-        judge_with_rules(run)
+            Runner(record).run()
+        judge_with_rules(record)
         # Where the cores are busy, a right node of real time seems to be late.
         is_fair = options.simulate or _core_wait() - waited < MAX_CORE_WAIT
-        if (failure := failure_of(run)) and is_fair and not run.facts.cut_short:
-            run.write()
-            small = _small_run(run, failure)
+        if (failure := failure_of(record)) and is_fair and not record.facts.interruption:
+            record.write()
+            small = _small_run(record, failure)
     except TooLong:
         pass
     finally:
@@ -86,15 +87,15 @@ def attempt(options: Options, folder: Path) -> SmallRun | None:
     return small
 
 
-def _small_run(run: Record, failure: Failure) -> SmallRun:
-    end = (contradiction.end(run) - run.facts.start) / SECOND
-    steps = [step for step in run.steps if step.time <= end]
-    errors = (finding.text for finding in failures_in_logs(run.folder, run.facts.early))
+def _small_run(record: Record, failure: Failure) -> SmallRun:
+    end = (contradiction.end(record) - record.facts.start) / SECOND
+    steps = [step for step in record.steps if step.time <= end]
+    errors = (finding.text for finding in failures_in_logs(record.folder, record.facts.early_end))
     return SmallRun(
-        run.options, run.folder, failure, listing(run),
-        why="\n".join([contradiction.sentence(run), *errors]),
-        until_failure=until_failure(run), steps=steps, guilty=_guilty_steps(run, steps),
-        is_sure=bool(run.facts.early or {*failure.anomalies} - CURABLE_ANOMALIES),
+        record.options, record.folder, failure, listing(record),
+        why="\n".join([contradiction.sentence(record), *errors]),
+        until_failure=until_failure(record), steps=steps, guilty=_guilty_steps(record, steps),
+        is_sure=bool(record.facts.early_end or {*failure.anomalies} - CURABLE_ANOMALIES),
     )  # fmt: skip
 
 
@@ -118,15 +119,15 @@ def _inside(folder: Path) -> Iterator[None]:
         tempfile.tempdir = None
 
 
-def _guilty_steps(run: Record, steps: Sequence[Step]) -> list[Step]:
+def _guilty_steps(record: Record, steps: Sequence[Step]) -> list[Step]:
     """Returns the operations in the first reason for the verdict, in the order of their starts."""
-    starts = {op.index for op in clients(run.history) if op.type == "invoke"}
-    pairs = [run.operations.get(index, ()) for index in contradiction.indices(run)]
+    starts = {op.index for op in clients(record.history) if op.type == "invoke"}
+    pairs = [record.operations.get(index, ()) for index in contradiction.indices(record)]
     named = {op.index for pair in pairs for op in pair}
     return [step for step, index in zip(steps, sorted(starts), strict=False) if index in named]
 
 
-def until_failure(run: Record) -> Options:
+def until_failure(record: Record) -> Options:
     """Returns the options of a run that ends when its failure has shown itself."""
-    seconds = max(MIN_SECONDS, 1.01 * (contradiction.end(run) - run.facts.start) / SECOND)
-    return replace(run.options, time_limit=rounded(min(run.options.time_limit, seconds)))
+    seconds = max(MIN_SECONDS, 1.01 * (contradiction.end(record) - record.facts.start) / SECOND)
+    return replace(record.options, time_limit=rounded(min(record.options.time_limit, seconds)))

@@ -15,11 +15,11 @@ from ..run.options import Options
 from . import workers
 from .attempt import REPEATS, SmallRun, attempt
 from .explorer import Explorer
-from .goal import Goal, Order
+from .goal import Goal, SearchRequest
 from .shared import Usage
 
 POLL_SECONDS = 0.03  # between two looks at a test, and at the cores
-SECONDS_BETWEEN_GUESSES = 1.0  # that are repeated
+SECONDS_BETWEEN_GUESSES = 1.0  # to prove each guess at once would leave no time to shrink it
 MAX_PARALLEL_TESTS = 24  # most of them wait for their nodes
 
 
@@ -32,7 +32,7 @@ class Candidate:
 
 
 def serve(folder: Path, pipe: Connection) -> None:
-    """Follows the orders from a pipe. Sends back the best run, the count of tests, and `shared`."""
+    """Searches as a pipe requests. Sends back the best run, the count of tests, and `shared`."""
     finder = Finder(folder, pipe.recv())
     with suppress(OSError, BrokenProcessPool):  # a full disk, or a worker that was killed
         finder.find(pipe)
@@ -48,10 +48,10 @@ class Finder:
     3. It becomes the best run, unless it was a guess that no repetition proves.
     """
 
-    def __init__(self, folder: Path, order: Order) -> None:
+    def __init__(self, folder: Path, request: SearchRequest) -> None:
         self._folder, self._usage = folder, Usage(folder)
-        self._goal = Goal(order)
-        self._explorer = Explorer(self._goal, order.given.seed)
+        self._goal = Goal(request)
+        self._explorer = Explorer(self._goal, request.given.seed)
         self._last_nominee: SmallRun | None = None
         self._next_guess_at = 0.0
         self._repetitions = deque[Candidate]()  # those that have not begun
@@ -59,13 +59,13 @@ class Finder:
         self.count = 0  # of the tests that were begun
         self.shared = ""  # what several tests use at once: then their failures prove nothing
 
-    def find(self, orders: Connection | None = None) -> None:
+    def find(self, requests: Connection | None = None) -> None:
         """Searches until the goal is met, or the time is over."""
         goal, running = self._goal, dict[Future[SmallRun | None], Candidate | None]()
         executor, room = workers.start(MAX_PARALLEL_TESTS), workers.Room()
         while time.monotonic() < goal.deadline and not (goal.is_met_by(self.best) or self.shared):
-            if orders and orders.poll():
-                goal.follow(orders.recv())
+            if requests and requests.poll():
+                goal.follow(requests.recv())
             is_urgent = bool(self._repetitions)
             if len(running) < MAX_PARALLEL_TESTS and room.admit(len(running), is_urgent):
                 test, candidate = self._next_test()

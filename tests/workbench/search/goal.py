@@ -12,11 +12,12 @@ from ..run.options import Options
 from .attempt import SmallRun
 from .failure import INVALID, Failure
 
-# So many seconds after the first failure, a run with so many lines is good enough.
+# So many seconds after the first failure, a run with so many lines is good enough. The user should
+# see a dozen messages while the test still runs, but a long run is better than a long wait.
 LINES_BY_SECONDS = {0: 4, 1: 12, 2: MAX_LINES, 10: math.inf}
 
 
-class Order(NamedTuple):
+class SearchRequest(NamedTuple):
     """Tells the search which test is given, and which failure to look for."""
 
     given: Options
@@ -28,21 +29,21 @@ class Order(NamedTuple):
 class Goal:
     """Judges the small runs that fail."""
 
-    def __init__(self, order: Order) -> None:
-        self._wanted: Failure | None = None  # if no order says it, the first failure does
+    def __init__(self, request: SearchRequest) -> None:
+        self._wanted: Failure | None = None  # if no request says it, the first failure does
         self._first_failure_at = math.inf  # of a run that is no guess
-        self.follow(order)
+        self.follow(request)
 
-    def follow(self, order: Order) -> None:
-        """Takes a new order. The failure that is wanted stays, unless the order names one."""
+    def follow(self, request: SearchRequest) -> None:
+        """Takes a new request. The failure that is wanted stays, unless the request names one."""
         self.given = replace(
-            order.given, test_count=1, availability=None, verbose=False,
+            request.given, test_count=1, availability=None, verbose=False,
             log_stderr=False, log_net_send=False, log_net_recv=False, notes=(), command=(),
             search=None, small=True, quiet=False,
         )  # fmt: skip
-        self.startup = order.startup
-        self.deadline = time.monotonic() + order.seconds
-        self._wanted = order.wanted or self._wanted
+        self.startup = request.startup
+        self.deadline = time.monotonic() + request.seconds
+        self._wanted = request.wanted or self._wanted
 
     def is_relevant(self, run: SmallRun) -> bool:
         """Returns whether a failure counts. If nodes cannot serve at all, the given test tells."""

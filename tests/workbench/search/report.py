@@ -17,16 +17,16 @@ MAX_MESSAGES = 100_000  # of a run that is listed itself
 MAX_COMMAND_CHARS = 1_000  # a longer command is only on the page
 
 
-def of_given_run(run: Record) -> list[str]:
+def of_given_run(record: Record) -> list[str]:
     """Returns the lines that tell a failed test, if no search has found a smaller one.
 
     If too few operations were ok, they are those of one operation.
     """
-    if run.valid is not False or len(run.messages) > MAX_MESSAGES:
+    if record.valid is not False or len(record.messages) > MAX_MESSAGES:
         return []
-    if failure_of(run):
-        return listing.abridged(listing.listing(run))
-    lines = [] if run.facts.early else listing.abridged(listing.failed_operation(run))
+    if failure_of(record):
+        return listing.abridged(listing.listing(record))
+    lines = [] if record.facts.early_end else listing.abridged(listing.failed_operation(record))
     heading = "An operation that was not ok, with all messages meanwhile:"
     return [heading, "", *lines] if 0 < len(lines) <= listing.MAX_LINES else []
 

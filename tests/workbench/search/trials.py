@@ -30,6 +30,8 @@ def draw(given: Options, rng: Random, startup: float = 0, min_size: float = 1) -
 
     `startup` is the time that the nodes need until they can answer, for example to elect a leader.
     After a fault they may need it again.
+
+    The probabilities make each kind of test common, and most tests tiny.
     """
     size = min(MAX_SIZE, min_size / (1 - rng.random()))
     latency, dist = given.latency, given.latency_dist

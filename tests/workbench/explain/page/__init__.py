@@ -116,7 +116,7 @@ def _verdict(record: Record, title: str) -> Iterator[str]:
 
 
 def _reasons(window: Window) -> Iterator[str]:
-    valid, faulty_files = window.record.valid, window.record.faulty.items()
+    valid, faulty_files = window.record.valid, window.faulty_files.items()
     kinds = ("cause", "reason", "warning") if valid is False else ("cause", "reason")
     main_findings = [finding for finding in window.findings if finding.severity in kinds]
     other_findings = [finding for finding in window.findings if finding not in main_findings]

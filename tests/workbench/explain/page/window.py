@@ -57,6 +57,7 @@ class Window:
         end: float | None = None,
     ) -> None:  # fmt: skip
         self.record, self.findings = record, findings
+        self.faulty_files = {**record.faulty}  # why each cannot be read
         self.is_whole = start is None and end is None
         until = max((op.time for op in record.history), default=0)
         self.start = 0 if start is None else int(start * SECOND)
@@ -65,7 +66,7 @@ class Window:
             all_operations = operations(clients(record.history), until)
             self.operations: list[Operation] = self._within(all_operations)
         except ValueError as error:  # an operation has an end, but no beginning
-            self.operations, record.faulty["history.edn"] = [], str(error)
+            self.operations, self.faulty_files["history.edn"] = [], str(error)
         self.faults: list[Fault] = self._within(faults(record.history, until))
         self.role_spans: list[life.Span] = []
         logs = record.folder.glob("node-logs/*.log")

@@ -42,6 +42,7 @@ def broken_rules(record: Record) -> Iterator[Finding]:
         return
     breaches = [*safety.breaches(record, messages), *progress.breaches(record, messages)]
     first = min(breaches, key=lambda finding: finding.time or 0, default=None)
-    if first and first.text != record.facts.broken:  # with --strict, it is the verdict's reason
+    # With --strict, the verdict has this finding as its reason already.
+    if first and first.text != record.facts.broken_rule:
         yield replace(first, severity=record.cause_or("warning"))
     yield from progress.long_wait(record, messages)

@@ -54,7 +54,7 @@ class Advice:
     def __init__(self, network: Network, record: Record) -> None:
         self.paused: set[str] = set()  # nodes that have been paused
         self._network, self._is_strict = network, record.options.strict
-        self._findings = record.facts.live
+        self._findings = record.facts.live_findings
 
     def remark(self, node_id: str, topic: str, text: str, severity: str = "warning") -> None:
         """Keeps the first remark on a topic, and counts the others."""

@@ -292,7 +292,7 @@ class SimulatedNode:
         database: Database = REAL_CONNECT(*args, **{**options, "factory": Database})
         database.machine = self
         self._databases.append(database)
-        database.execute("PRAGMA synchronous=FULL")
+        database.execute("PRAGMA synchronous=OFF")
         return database
 
     def _print(self, line: str) -> None:
