@@ -256,6 +256,7 @@ def test_ctrl_c_ends_the_search_beside_a_test(tmp_path: Path, started: Start) ->
     link = runnable(tmp_path / "node", f"#!/bin/sh\nexec {sys.executable} {node} {tmp_path}\n")
     begun = started(link, "-w broadcast --node-count 3 --time-limit 1000 --rate 10")
     until(begun, "5 of 1000 s")
+    assert processes(tmp_path)
     begun.send_signal(signal.SIGINT)
     assert "cut short by SIGINT" in until(begun, "no line has this") and begun.wait() == 2
     assert not processes(tmp_path)
