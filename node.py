@@ -98,7 +98,8 @@ class Node:
         self._handlers: dict[str, Handler] = {"init": self._init}
         self._init_handlers, self._drained_handlers = deque[Action](), list[Action]()
         self._callbacks: dict[tuple[str, int], tuple[Handler, Handler, Timer]] = {}
-        self._msg_ids = itertools.count(1 + int(self.now() * 1e6))  # never those of an earlier life
+        # Ids begin at the clock, so a late reply from before a restart matches no new request.
+        self._msg_ids = itertools.count(1 + int(self.now() * 1e6))
         self._timers: list[tuple[float, int, Timer]] = []  # a heap by deadline
         self._timers_made = itertools.count()  # orders timers with the same deadline
         self._timers_limit = 0  # a longer heap is rid of cancelled timers

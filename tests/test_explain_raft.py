@@ -150,6 +150,10 @@ BROKEN = {
         *BEGIN, *NEXT, ("c9", "n0", WRITE), ack("n2", "n0", 2), answer("n0", "write_ok"),
         READING, READ_OK,
     ],
+    "n1 answered a read of c8, but no message can have told it": [  # a second write hides nothing
+        *BEGIN, *NEXT, ("c9", "n0", WRITE), ack("n2", "n0", 2), answer("n0", "write_ok"), READING,
+        ("c7", "n0", WRITE), ("n0", "c7", {"type": "write_ok", "in_reply_to": 5}), READ_OK,
+    ],
     "n1 tried 10 times to send what comes after entry 2, and n2 refused it each time\n": [
         *BEGIN[:2], *REFUSED * 10,
     ],
@@ -288,6 +292,22 @@ FINE = {
     "a node that has heard of the next leader, in whatever words, may ask it for the answer": [
         *BEGIN, *NEXT, ("c9", "n0", WRITE), ack("n2", "n0", 2), answer("n0", "write_ok"),
         ("n0", "n1", {"type": "hello"}), READING, READ_OK,
+    ],
+    "a read need not find a write that is done only after the read was sent": [
+        *BEGIN, *NEXT, ("c9", "n0", WRITE), ack("n2", "n0", 2), READING, answer("n0", "write_ok"),
+        READ_OK,
+    ],
+    "a node may keep its own state in a service": [
+        *BEGIN, ("n2", "lin-kv", WRITE), ("lin-kv", "n2", {"type": "write_ok", "in_reply_to": 5}),
+        READING, READ_OK,
+    ],
+    "a node may hear of a write by way of a service": [
+        *BEGIN, *NEXT, ("c9", "n0", WRITE), ack("n2", "n0", 2), answer("n0", "write_ok"),
+        ("n0", "lin-kv", {"type": "cas"}), READING, ("lin-kv", "n1", {"type": "read_ok"}), READ_OK,
+    ],
+    "a read of the key w is no write": [
+        *BEGIN, ("c9", "n0", {"type": "read", "key": "w", "msg_id": 5}), answer("n0", "read_ok"),
+        READING, READ_OK,
     ],
     "a leader may have a lease, until the next one writes": [
         *BEGIN, *NEXT, READING, READ_OK,

@@ -54,7 +54,8 @@ SHORT_RUN_LINES = 12  # a run with so few lines or messages needs no smaller one
 class Search:
     """The search before, beside and after a test. A process of its own does the work.
 
-    At first it has the cores for itself, for a short time. Then it takes what the test leaves.
+    It starts a few seconds before the test. It has the lowest priority, so that it does not slow
+    the test's nodes down.
     """
 
     def __init__(self, test: Record, console: Console) -> None:

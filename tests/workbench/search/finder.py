@@ -32,11 +32,11 @@ class Candidate:
 
 
 def serve(folder: Path, pipe: Connection) -> None:
-    """Searches as a pipe requests. Sends back the best run, the count of tests, and `shared`."""
+    """Searches as a pipe requests. Sends back the best run, the count of tests, and a conflict."""
     finder = Finder(folder, pipe.recv())
     with suppress(OSError, BrokenProcessPool):  # a full disk, or a worker that was killed
         finder.find(pipe)
-    pipe.send((None if finder.shared else finder.best, finder.count, finder.shared))
+    pipe.send((None if finder.conflict else finder.best, finder.count, finder.conflict))
     pipe.recv()  # until the other side ends this process
 
 
@@ -57,13 +57,13 @@ class Finder:
         self._repetitions = deque[Candidate]()  # those that have not begun
         self.best: SmallRun | None = None
         self.count = 0  # of the tests that were begun
-        self.shared = ""  # what several tests use at once: then their failures prove nothing
+        self.conflict = ""  # a file or port that tests use at once: their failures prove nothing
 
     def find(self, requests: Connection | None = None) -> None:
         """Searches until the goal is met, or the time is over."""
         goal, running = self._goal, dict[Future[SmallRun | None], Candidate | None]()
         executor, room = workers.start(MAX_PARALLEL_TESTS), workers.Room()
-        while time.monotonic() < goal.deadline and not (goal.is_met_by(self.best) or self.shared):
+        while time.monotonic() < goal.deadline and not (goal.is_met_by(self.best) or self.conflict):
             if requests and requests.poll():
                 goal.follow(requests.recv())
             is_urgent = bool(self._repetitions)
@@ -74,7 +74,7 @@ class Finder:
             timeout = 0 if self._repetitions else POLL_SECONDS
             for future in wait(running, timeout, FIRST_COMPLETED).done:
                 self._take_outcome(future.result(), running.pop(future))
-            self.shared = self._usage.shared()
+            self.conflict = self._usage.shared()
         run = self._explorer.smallest
         if run and not self.best and not goal.is_guess(run):  # no time is left to repeat it
             self.best = run._replace(repeated=REPEATS if run.options.simulate else None)

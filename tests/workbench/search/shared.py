@@ -12,10 +12,10 @@ from pathlib import Path
 from ..run.options import Options
 
 PROC = "/proc"
-PAUSE, LOOKS = 0.4, 5  # seconds between two looks, and their number
-LISTENS = "0A"  # state of a socket in /proc/net/tcp
-DRAWN_FROM = 32768  # the first port that Linux gives to a program which asks for any
-WRITES = os.O_WRONLY | os.O_RDWR
+SECONDS_BETWEEN_SCANS, MAX_SCANS = 0.4, 5
+TCP_LISTEN = "0A"  # state of a socket in /proc/net/tcp
+FIRST_EPHEMERAL_PORT = 32768  # the first port that Linux gives to a program which asks for any
+WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 
 
 def in_arguments(options: Options) -> str:
@@ -31,7 +31,7 @@ class Usage:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._looks = 0 if os.path.isdir(f"{PROC}/self/fd") else LOOKS
+        self._scans = 0 if os.path.isdir(f"{PROC}/self/fd") else MAX_SCANS
         self._begun = time.monotonic()
         self._tests = dict[str, Path]()  # by file: the test that has used it first
 
@@ -40,9 +40,10 @@ class Usage:
 
         It looks only at the first tests, since that takes a while.
         """
-        if self._looks == LOOKS or time.monotonic() < self._begun + self._looks * PAUSE:
+        due = self._begun + self._scans * SECONDS_BETWEEN_SCANS
+        if self._scans == MAX_SCANS or time.monotonic() < due:
             return ""
-        self._looks += 1
+        self._scans += 1
         ports, ours = dict(_ports()), {target for _, target in _files("self")}
         for process in filter(str.isdigit, os.listdir(PROC)):
             with suppress(OSError):
@@ -67,7 +68,7 @@ def _files(process: str) -> Iterator[tuple[str, str]]:
 
 def _is_written(process: str, number: str) -> bool:
     flags = re.search(r"flags:\s*(\d+)", Path(f"{PROC}/{process}/fdinfo/{number}").read_text())
-    return bool(flags and int(flags[1], 8) & WRITES)
+    return bool(flags and int(flags[1], 8) & WRITE_FLAGS)
 
 
 def _ports() -> Iterator[tuple[str, int]]:
@@ -77,5 +78,5 @@ def _ports() -> Iterator[tuple[str, int]]:
             for line in Path(f"{PROC}/net/{name}").read_text().splitlines()[1:]:
                 _, address, _, state, *rest = line.split()
                 port = int(address.rpartition(":")[2], 16)
-                if state == LISTENS and port < DRAWN_FROM:
+                if state == TCP_LISTEN and port < FIRST_EPHEMERAL_PORT:
                     yield f"socket:[{rest[5]}]", port

@@ -17,6 +17,10 @@ MAX_SIZE = 30  # a test of some size has up to 4 times as many operations
 QUICK_SIZE = 4  # a smaller test takes less than a second
 MIN_SECONDS = 0.1  # real nodes do not repeat what depends on less
 NETWORK_OPTIONS = "nemesis", "latency", "latency_dist", "nemesis_interval"
+OTHER_LATENCY_SHARE = 0.6  # of the tests; the others keep the given latency
+GIVEN_SHAPE_SHARE = 0.5  # of the larger tests: they keep the given nodes, clients and rate
+FAULTY_SHARE = 0.8  # of the tests with a new shape: they have the given faults, the others none
+IDLE_SHARE = 0.3  # of those with faults: they have only few operations
 # These only say how operations are drawn, so a test with --operations needs none of them.
 GENERATOR_OPTIONS = "rate", "key_count", "max_txn_length", "max_writes_per_key"
 
@@ -30,25 +34,23 @@ def draw(given: Options, rng: Random, startup: float = 0, min_size: float = 1) -
 
     `startup` is the time that the nodes need until they can answer, for example to elect a leader.
     After a fault they may need it again.
-
-    The probabilities make each kind of test common, and most tests tiny.
     """
     size = min(MAX_SIZE, min_size / (1 - rng.random()))
     latency, dist = given.latency, given.latency_dist
-    if rng.random() < 0.6:
+    if rng.random() < OTHER_LATENCY_SHARE:
         latency, dist = rng.choice(LATENCIES_MS), rng.choice(["constant", "uniform"])
     is_quick = size < QUICK_SIZE
-    if not is_quick and rng.random() < 0.5:  # a fault may need what the given test has
+    if not is_quick and rng.random() < GIVEN_SHAPE_SHARE:  # a bug may need such a load
         seconds = min(given.time_limit, startup + 10 * size / (given.rate or 1))
         return replace(
             given, seed=rng.randrange(100_000), time_limit=rounded(seconds), latency=latency,
             latency_dist=dist,
         )  # fmt: skip
     nodes = min(given.node_count, rng.choice([1, 2, 2, 3, 3, 1 + int(2 * size)]))
-    nemesis = given.nemesis if rng.random() < 0.8 else ()
+    nemesis = given.nemesis if rng.random() < FAULTY_SHARE else ()
     seconds = rng.choice([0.1, 0.2, 0.5] if is_quick else [0.5, 1.0, 2.0, 4.0])
     seconds *= 1 + 2 * startup if nemesis else 1
-    is_idle = nemesis and rng.random() < 0.3  # some faults need a time without operations
+    is_idle = nemesis and rng.random() < IDLE_SHARE  # some bugs show only when clients are idle
     count = rng.uniform(1, 4 * (min(size, 2) if is_idle else size) + 1)
     test = replace(
         given, seed=rng.randrange(100_000), node_count=nodes,
@@ -71,9 +73,9 @@ def shrink(
 ) -> Iterator[Options]:
     """Yields tests that do less than one that failed: great steps first (delta debugging).
 
-    `steps` are its operations, and the `guilty` ones contradict each other. The first `tried` tests
-    come last: they did not fail when there was still more in them. At the end all come once more,
-    with other seeds.
+    `steps` are its operations, and the `guilty` ones contradict each other. The first `tried`
+    reductions are put off: they made the last, larger test pass, so they will hardly work now. At
+    the end all reductions are tried again with other seeds.
     """
     parts = failed, steps, guilty
     yield from islice(_smaller(*parts), tried, None)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -29,7 +28,6 @@ FORMS = {
 }  # fmt: skip
 SUCCESSES = "read_ok", "write_ok", "cas_ok", "txn_ok"
 UNKNOWN_INDEX = -math.inf
-WRITE = re.compile('"(write|cas|w|append)"')  # in the body of a request that may change data
 
 
 class Foreign(ValueError):
@@ -75,7 +73,13 @@ class Message:
 
     @property
     def is_write(self) -> bool:
-        return bool(WRITE.search(self.envelope.body))
+        """Whether it is an operation that changes data if it succeeds."""
+        match self.body:
+            case {"type": "txn", "txn": list(micro_ops)}:
+                functions = (op[0] for op in micro_ops if isinstance(op, list) and op)
+                return any(function in ("w", "append") for function in functions)
+            case _:
+                return self.envelope.type in ("write", "cas")
 
     @property
     def fulfils(self) -> Message | None:
