@@ -339,6 +339,20 @@ def test_a_search_that_is_asked_for_also_follows_a_test_without_an_ok_operation(
     assert "Looking for a small test" in begun.communicate()[0]
 
 
+def test_the_search_ends_quietly_if_the_program_is_gone(tmp_path: Path, started: Start) -> None:
+    """A user may build it anew meanwhile."""
+    node = runnable(tmp_path / "gone.py", f"""#!{sys.executable}
+import os, sys
+sys.path.append({str(ROOT)!r})
+from node import Node
+os.remove(__file__)
+Node().main()
+""")
+    begun = started(node, "-w unique-ids --node-count 1 --time-limit 0.1 --search 0.1")
+    out = begun.communicate()[0]
+    assert "Looking for a small test" in out and "Traceback" not in out
+
+
 def test_a_test_without_operations_has_no_small_ones(tmp_path: Path, started: Start) -> None:
     begun = started(wrong(tmp_path), "-w unique-ids --simulate --time-limit 1 --rate 0 --search 9")
     assert "small test" not in begun.communicate()[0]

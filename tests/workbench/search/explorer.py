@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import cached_property
 from random import Random
 
 from ..run.nodes.program import can_be_simulated
@@ -29,8 +30,12 @@ class Explorer:
         self.smallest: SmallRun | None = None  # None again when no part of it is left to try
         self._parts: Iterator[Options] = iter(())
         self._parts_tried = 0
-        given = goal.given
-        self._may_simulate = (
+
+    @cached_property
+    def _may_simulate(self) -> bool:
+        """Whether simulated nodes may stand in for real ones. OSError if the program is gone."""
+        given = self._goal.given
+        return (
             not given.simulate
             and can_be_simulated(given.bin)
             and not STARTS_PROCESSES.search(given.bin.read_bytes())
