@@ -25,7 +25,7 @@ def test_a_repeated_request_has_no_effect_but_gets_its_answer_again() -> None:
 
 
 def test_a_former_leader_does_not_say_that_a_forwarded_request_has_failed() -> None:
-    """It may be the copy of a request that is in the log."""
+    """The request may be the copy of one that is in the log."""
     scene = Scene()
     scene.play("elect n2")
     scene.request("n1", WRITE, "n3")

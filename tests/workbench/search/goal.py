@@ -1,4 +1,4 @@
-"""What the search looks for: which small run is the better one, and which is good enough."""
+"""The goal of the search: which small run is the better one, and which is good enough."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ class Line(NamedTuple):
 
 
 class Timelines:
-    """What each node, service and client has sent and got, in the order of time."""
+    """The messages that each node, service and client has sent and got, in the order of time."""
 
     def __init__(self, exchanges: Sequence[Exchange]) -> None:
         self._events = defaultdict[str, list[tuple[int, int]]](list)  # time and id of a message

@@ -30,7 +30,7 @@ class Commits:
 
     def __init__(self, knowledge: Knowledge, elections: Elections, leaders: LeaderLogs) -> None:
         self._knowledge, self._elections, self._leaders = knowledge, elections, leaders
-        # What leaders may know of their followers
+        # The followers' copies, as far as leaders may know them
         self._reports: dict[Message, Copy | None] = {}  # by acknowledgement: what it may tell
         self._copies = defaultdict[int, dict[str, Copy]](dict)  # by term, then by follower
         self._safe_index = defaultdict[int, int](int)  # by the number of followers that have it

@@ -1,4 +1,4 @@
-"""What each node may know at a point of a run, judged by the messages that have reached it.
+"""The terms and entries that each node may know, judged by the messages that have reached it.
 
 These are upper bounds. A rule accuses a node only if it cannot have known enough.
 """
@@ -58,6 +58,6 @@ class Knowledge:
         return any(earlier.time < time < later.time for time in starts)
 
 
-# What a finding adds if the node has restarted
+# Words that a finding adds if the node has restarted
 KILLED = "; it was killed in between"
 USE_A_FILE = "that holds after a kill, too, so the term, the vote and the log belong into a file"
