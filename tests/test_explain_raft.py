@@ -154,6 +154,13 @@ BROKEN = {
         *BEGIN, *NEXT, ("c9", "n0", WRITE), ack("n2", "n0", 2), answer("n0", "write_ok"), READING,
         ("c7", "n0", WRITE), ("n0", "c7", {"type": "write_ok", "in_reply_to": 5}), READ_OK,
     ],
+    "n1 answered a read of c8, but no message": [  # a transaction may write, too
+        *BEGIN, ("c9", "n0", {"type": "txn", "txn": [["r", 1, None], ["w", 1, 2]], "msg_id": 5}),
+        answer("n0", "txn_ok"), READING, READ_OK,
+    ],
+    "n2 had entry 2 of term 1, but refused": [  # a heartbeat, though it has accepted the last one
+        *BEGIN, append("n1", 1, (1, 2)), ack("n2", "n1", 1), append("n1", 1, (1, 2)), REFUSED[1],
+    ],
     "n1 tried 10 times to send what comes after entry 2, and n2 refused it each time\n": [
         *BEGIN[:2], *REFUSED * 10,
     ],
@@ -231,6 +238,9 @@ FINE = {
     "a vote need not name its request, and may come after news of a later term": [
         ask("n1", 1), ask("n0", 2), ("n0", "n1", WRITE), vote("n2", "n1", 1, in_reply_to=None),
         append("n1", 1),
+    ],
+    "a vote that names no request may have the voter's old term": [
+        ask("n0", 1), ask("n1", 2), vote("n2", "n1", 1, in_reply_to=None), append("n1", 2),
     ],
     "a later leader may take entries out of a log": [
         vote("n0", "n1", 1), *BEGIN, ask("n3", 2), vote("n4", "n3", 2), vote("n0", "n3", 2),

@@ -10,7 +10,7 @@
       commits         a client hears of success only when its entry is committed
       reads           a read finds the writes that are done
 
-No right Raft is accused, however it counts, and whatever else it does:
+No right Raft may be accused, however it counts, and whatever else it does. Therefore:
 
 - It is judged only if its messages are those of Maelstrom's tutorial, with the same fields. So it
   has no groups of nodes, pre-votes or relays: they need more.

@@ -26,7 +26,6 @@ FORMS = {
     ),
     "append_entries_res": ({"success"},),  # and any others, such as match_index
 }  # fmt: skip
-SUCCESSES = "read_ok", "write_ok", "cas_ok", "txn_ok"
 UNKNOWN_INDEX = -math.inf
 
 
@@ -73,7 +72,7 @@ class Message:
 
     @property
     def is_write(self) -> bool:
-        """Whether it is an operation that changes data if it succeeds."""
+        """Whether it is an operation that changes data. A message that only wraps one is not."""
         match self.body:
             case {"type": "txn", "txn": list(micro_ops)}:
                 functions = (op[0] for op in micro_ops if isinstance(op, list) and op)
@@ -83,13 +82,9 @@ class Message:
 
     @property
     def fulfils(self) -> Message | None:
-        """The operation of which this message says that it is done, as write_ok does of a write.
-
-        Other replies, such as forward_ok, may only say that a request has arrived.
-        """
-        request, kind = self.request, self.envelope.type
-        is_done = request and kind in SUCCESSES and kind == f"{request.envelope.type}_ok"
-        return request if is_done else None
+        """The request that this message answers with success, as write_ok does a write."""
+        request = self.request
+        return request if request and self.envelope.type == f"{request.envelope.type}_ok" else None
 
 
 class RequestVote(Message):
