@@ -8,10 +8,10 @@ from pathlib import Path
 
 from terminal import runnable
 from workbench.explain import explain
+from workbench.explain.judgement import judge_run
 from workbench.files.history import Op
 from workbench.run import command_line
 from workbench.run.record import Record
-from workbench.run.results import judge_run
 from workbench.run.test import Runner
 
 NODE = """\
@@ -51,7 +51,7 @@ def ends(run: Record) -> list[Op]:
 
 def problems(run: Record) -> list[str]:
     """The faults that make a run invalid or worse, besides its history."""
-    return [text for text in (run.facts.broken_rule, run.facts.crash) if text]
+    return [str(fault) for fault in (run.facts.broken_rule, run.facts.crash) if fault]
 
 
 def findings(run: Record) -> list[str]:

@@ -28,7 +28,7 @@ from typing import NamedTuple
 from workbench.clock import Interrupted, interruptible, seeded_rng
 from workbench.explain.contradiction import sentence
 from workbench.explain.failures import failures_in_logs
-from workbench.explain.judgement import judge_with_rules
+from workbench.explain.judgement import judge_run
 from workbench.files.history import clients
 from workbench.run import command_line
 from workbench.run.arguments import CRASH_STATUS, Parser, count, number
@@ -115,7 +115,7 @@ def simulate(options: Options) -> Outcome:
         run = Record(options, folder)
         Runner(run).run()
         complaints = [*failures_in_logs(folder)]
-    verdict = judge_with_rules(run)
+    verdict = judge_run(run)
     types = [op.type for op in clients(run.history)]
     kind = why = ""
     if failure := failure_of(run):

@@ -23,6 +23,7 @@ from workbench import check, explain
 from workbench.clock import MILLISECOND, SECOND
 from workbench.explain import page
 from workbench.explain.failures import failures_in_logs
+from workbench.explain.judgement import judge_run
 from workbench.explain.summary import summary
 from workbench.files import edn, store
 from workbench.files.edn import Keyword
@@ -31,7 +32,7 @@ from workbench.files.life import State
 from workbench.run import command_line
 from workbench.run.console import GREEN, Console, Progress
 from workbench.run.record import Record
-from workbench.run.results import judge_run, stats
+from workbench.run.results import stats
 from workbench.run.test import Runner
 
 RAFT = ["--bin", str(ROOT / "raft.py"), "--node-count", "1", "--seed", "1"]

@@ -41,7 +41,7 @@ def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
     ]
     late = Unanswered(SECOND, 2, {"n0": Pipes()})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
-    facts = Facts(unanswered=[late], broken_rule="a rule")
+    facts = Facts(unanswered=[late], broken_rule=Finding("a rule"))
     run = Record(given, tmp_path, [], Journal(sorted(sent, key=by_time)), facts)
     assert not [*requests.unanswered(run)]
 

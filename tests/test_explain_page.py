@@ -11,6 +11,7 @@ import pytest
 from simulated import ECHO, findings, simulate
 from terminal import ROOT
 from workbench.explain import page
+from workbench.explain.judgement import judge_run
 from workbench.explain.page.diagram import diagram
 from workbench.files import edn
 from workbench.files.edn import Keyword
@@ -18,7 +19,6 @@ from workbench.files.history import Op, to_edn
 from workbench.files.journal import Sent
 from workbench.judge.verdict import Verdict, reason, warning
 from workbench.run.record import FACTS_FILE
-from workbench.run.results import judge_run
 
 SECOND = 1_000_000_000
 MILLISECOND = SECOND // 1000

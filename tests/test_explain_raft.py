@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from simulated import simulate
 from terminal import ROOT
-from workbench.explain.judgement import judge_with_rules
+from workbench.explain.judgement import judge_run
 from workbench.explain.raft import broken_rules, progress, traffic
 from workbench.explain.raft.traffic import AppendEntries
 from workbench.files.edn import Keyword
@@ -210,10 +210,10 @@ def test_a_strict_test_does_not_pass_if_the_rules_have_a_bug(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = simulate(tmp_path, ROOT / "raft.py", "-w lin-kv --node-count 1 --time-limit 9 --strict")
-    judge_with_rules(run)
+    judge_run(run)
     assert run.valid
     monkeypatch.setattr(traffic, "read", lambda record: 1 / 0)
-    judge_with_rules(run)
+    judge_run(run)
     assert not run.valid
     assert "a bug in the workbench" in run.facts.crash
 

@@ -137,7 +137,7 @@ def test_a_client_leaves_the_network_after_an_unknown_outcome(tmp_path: Path) ->
     run = simulate(tmp_path, LATE.format(5.5), "-w echo --time-limit 12")
     assert len({*requests(run, "echo")}) == 2
     why = "n0 answered c2 after its time-out: the real Maelstrom ignores n0"
-    assert run.facts.broken_rule.startswith(why)
+    assert problems(run)[0].startswith(why)
 
 
 def test_a_client_of_lin_kv_is_used_again_and_skips_late_replies(tmp_path: Path) -> None:

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from simulated import ECHO, findings, problems, simulate
 from workbench.check import judge_path
+from workbench.explain.judgement import judge_run
 from workbench.files import edn
 from workbench.files.edn import Keyword
 from workbench.files.history import Op
 from workbench.run import workloads
-from workbench.run.results import judge_run
 from workbench.run.workloads import judge_history
 
 DEAF = """

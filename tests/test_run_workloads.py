@@ -15,10 +15,10 @@ from chatter import WORDS
 from simulated import findings, problems, simulate
 from terminal import ENVIRONMENT, ROOT, runnable
 from workbench.explain import explain
+from workbench.explain.judgement import judge_run
 from workbench.files.journal import MAX_BODY_CHARS
 from workbench.judge.verdict import get
 from workbench.run.record import Record
-from workbench.run.results import judge_run
 from workbench.run.workloads import description
 
 FIVE = "--node-count 5 --time-limit 10 --rate 20 --latency 10"

@@ -14,7 +14,7 @@ from pathlib import Path
 from . import check, serve
 from .clock import Interrupted, interruptible
 from .explain import conclusion, explain, page
-from .explain.judgement import judge_with_rules
+from .explain.judgement import ABORTED_PREFIX, judge_run
 from .files import edn, store
 from .files.finding import Finding
 from .files.history import shorten
@@ -24,7 +24,6 @@ from .run.arguments import CRASH_STATUS
 from .run.console import GREEN, RED, YELLOW, Console
 from .run.options import Options, for_test_number
 from .run.record import Record
-from .run.results import ABORTED_PREFIX
 from .run.test import Runner
 from .search import Search
 from .search.attempt import SmallRun
@@ -60,7 +59,7 @@ def run(options: Options) -> int:
     Runner(record, console, None if options.simulate else search.beside).run()
     console.info("workbench", "analyzing the history...")
     try:
-        verdict = judge_with_rules(record)
+        verdict = judge_run(record)
     except (AttributeError, TypeError, ValueError):
         if options.operations:
             return fail(f"--operations has a value that {options.workload} cannot judge")
@@ -71,31 +70,41 @@ def run(options: Options) -> int:
     console.print(f"{edn.pretty(record.results)}\n", is_shown=options.verbose)
     for text in conclusion(record, findings):
         console.print(text)
-    has_page = (record.history or not verdict.valid) and store.wants_report()
     small_run = search.after()
-    is_valid = verdict.valid and not (small_run and options.strict)
-    status, colour, last_line = LAST_LINES[is_valid]
-    if crash := record.facts.crash:
-        status, colour = CRASH_STATUS, RED
-        last_line = f"{ABORTED_PREFIX}{crash.splitlines()[0].partition(';')[0]}"
-    elif record.facts.interruption and is_valid is None:
-        last_line = "The test was cut short."
-    here = f"The results are in {record.folder.relative_to(Path.cwd())}"
-    console.print(f"{here}{'; open its report.html in a browser' if has_page else ''}.\n\n")
-    if small_run:
-        test = "This test was valid, but a small one" if verdict.valid else "A small test"
-        console.print(f"{test} failed, as shown above.", YELLOW)
-    console.print(last_line, colour)
-    console.flush()
+    status = print_ending(console, record, small_run)
     if options.quiet:
         Console().print(one_line_verdict(verdict, findings, small_run))
     if disk_error:
         raise disk_error
     record.write_results(findings)
     store.write(record.folder / store.LOG_FILE, "".join(console.log))
-    if has_page:
+    if has_page(record):
         page.draw(record, findings)
     console.close()
+    return status
+
+
+def has_page(record: Record) -> bool:
+    """Whether a run gets a report.html."""
+    return bool(record.history or not record.valid) and store.wants_report()
+
+
+def print_ending(console: Console, record: Record, small_run: SmallRun | None) -> int:
+    """Prints where the results are, and the last line; returns the exit status."""
+    is_valid = record.valid and not (small_run and record.options.strict)
+    status, colour, last_line = LAST_LINES[is_valid]
+    if crash := record.facts.crash:
+        status, colour = CRASH_STATUS, RED
+        last_line = f"{ABORTED_PREFIX}{crash.splitlines()[0].partition(';')[0]}"
+    elif record.facts.interruption and is_valid is None:
+        last_line = "The test was cut short."
+    hint = "; open its report.html in a browser" if has_page(record) else ""
+    console.print(f"The results are in {record.folder.relative_to(Path.cwd())}{hint}.\n\n")
+    if small_run:
+        test = "This test was valid, but a small one" if record.valid else "A small test"
+        console.print(f"{test} failed, as shown above.", YELLOW)
+    console.print(last_line, colour)
+    console.flush()
     return status
 
 

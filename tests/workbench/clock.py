@@ -45,6 +45,10 @@ class Interrupted(Stop, KeyboardInterrupt):
 class Broken(Stop):
     """A node has broken a rule of the protocol, so the run is invalid."""
 
+    def __init__(self, why: str, node_id: str = "", topic: str = "") -> None:
+        super().__init__(why, node_id)
+        self.topic = topic  # that of its finding
+
 
 class Aborted(Stop):
     """The run cannot go on, so there is no verdict."""

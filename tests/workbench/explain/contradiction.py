@@ -13,8 +13,8 @@ from ..run.record import Record
 
 def _reason(record: Record) -> Finding | None:
     """Returns the first reason for the verdict, if possible one that names operations."""
-    if record.facts.early_end:  # with --strict, a warning may be the reason
-        return record.facts.violation
+    if record.facts.early_end:
+        return record.facts.broken_rule
     findings = record.facts.checker_findings
     reasons = [finding for finding in findings if finding.severity == "reason"]
     return min(reasons, key=lambda reason: not reason.operations, default=None)

@@ -15,8 +15,8 @@ from ..files.journal import Body, shown
 from ..judge.verdict import Results, get, invalid_parts
 from ..run.client import ERRORS, INDETERMINATE_PREFIX, MALFORMED, NET_TIMEOUT
 from ..run.record import Record
-from ..run.results import ABORTED_PREFIX
 from ..run.workloads import UNJUDGED_TOPIC, describe_expected_reply
+from .judgement import ABORTED_PREFIX
 
 TIMED_OUT = (NET_TIMEOUT, f"{INDETERMINATE_PREFIX}Client read timeout")
 MAX_REASONS = 4  # that are told
@@ -32,16 +32,15 @@ DATA_ERRORS = {Keyword(ERRORS[code][0]) for code in (20, 21, 22)}  # such as key
 def reasons(record: Record) -> Iterator[Finding]:
     """Yields the reasons for the verdict: a broken rule, an early end, or the checker's."""
     facts = record.facts
-    if facts.broken_rule:  # by a warning of the checker, by a rule of Raft, or during the run
-        violation = facts.violation or Finding(facts.broken_rule, time=facts.end)
-        yield replace(violation, text=f"Broken rule: {facts.broken_rule}", severity="reason")
+    if rule := facts.broken_rule:
+        yield replace(rule, text=f"Broken rule: {rule.text}", severity="reason")
     if facts.crash:
         text = f"{ABORTED_PREFIX}{facts.crash}"
         yield Finding(text, severity="reason", node=facts.node, time=facts.end, topic="crash")
     if facts.interruption:
         yield Finding(f"The run was {facts.interruption}.", severity="reason")
     # If a node has ended the run, it does not matter that there was nothing to judge.
-    findings = [finding for finding in facts.checker_findings if finding.text != facts.broken_rule]
+    findings = [finding for finding in facts.checker_findings if finding != facts.broken_rule]
     if facts.broken_rule or facts.crash:
         findings = [finding for finding in findings if finding.operations]
     if get(record.results, "stats", "valid?") is False:  # `never_ok` says it
@@ -161,7 +160,8 @@ def _describe_error(error: Body) -> str:
 
 def client_names(record: Record) -> Iterator[Finding]:
     """Names the clients of the processes in the reasons, as messages do, and their nodes."""
-    indices = {index for finding in record.facts.checker_findings for index in finding.operations}
+    findings = filter(None, [record.facts.broken_rule, *record.facts.checker_findings])
+    indices = {index for finding in findings for index in finding.operations}
     names = {int(op.process): f"{record.client_of(op)} of {record.options.node_of(int(op.process))}"
              for op in record.history if op.index in indices}  # fmt: skip
     if names and record.options.node_count > 1:

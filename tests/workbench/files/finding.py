@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from typing import Any
 
 from .edn import Keyword, keyed
@@ -26,6 +27,12 @@ class Finding:
     topic: str = ""  # of the findings with the same cause and topic, only the first is told
     count: int = 1
     missing: bool = False  # whether it reports a lack that later operations could still fill
+
+    @classmethod
+    def from_fields(cls, fields: Mapping[str, Any]) -> Finding:
+        """Makes a finding from the fields that a file has, with lists in place of tuples."""
+        finding = cls(**fields)
+        return replace(finding, operations=(*finding.operations,), messages=(*finding.messages,))
 
     def to_edn(self) -> dict[Keyword, Any]:
         """Returns the fields that are not empty, for results.edn."""

@@ -68,7 +68,7 @@ class Facts:
     live_findings: dict[str, Finding] = field(default_factory=dict)  # by topic
     checker_findings: list[Finding] = field(default_factory=list)
     clients: list[str] = field(default_factory=list)  # the client's id for each history event
-    broken_rule: str = ""  # the rule that a node has broken; the run is invalid then
+    broken_rule: Finding | None = None  # the rule that a node has broken; the run is invalid then
     crash: str = ""  # why the run was aborted
     interruption: str = ""  # the signal that interrupted the run, and when
     start: int = 0  # ns; when operations may start
@@ -78,13 +78,7 @@ class Facts:
     @property
     def early_end(self) -> str:
         """Why the run ended early; "" if it did not."""
-        return self.broken_rule or self.crash or self.interruption
-
-    @property
-    def violation(self) -> Finding | None:
-        """The checker's finding on the broken rule; None if the rule was found broken live."""
-        matches = (finding for finding in self.checker_findings if finding.text == self.broken_rule)
-        return next(matches, None)
+        return self.broken_rule.text if self.broken_rule else self.crash or self.interruption
 
 
 @dataclass
@@ -302,9 +296,10 @@ def _facts(folder: Path) -> tuple[Options, Facts]:
     try:
         options = form.pop("options")
         del options["assumptions"]
-        live_findings = (Finding(**finding) for finding in form["live_findings"])
+        live_findings = map(Finding.from_fields, form["live_findings"])
         form["live_findings"] = {finding.topic: finding for finding in live_findings}
-        form["checker_findings"] = [Finding(**finding) for finding in form["checker_findings"]]
+        form["checker_findings"] = [*map(Finding.from_fields, form["checker_findings"])]
+        form["broken_rule"] = Finding.from_fields(rule) if (rule := form["broken_rule"]) else None
         for request in form["unanswered"]:
             request["pipes"] = {name: Pipes(**pipes) for name, pipes in request["pipes"].items()}
         form["unanswered"] = [Unanswered(**request) for request in form["unanswered"]]

@@ -1,4 +1,4 @@
-"""The results of a run, named as in Maelstrom, and the reasons of a verdict that is not good."""
+"""The figures in the results of a run, named and computed as in Maelstrom."""
 
 from __future__ import annotations
 
@@ -7,61 +7,10 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from ..clock import Interrupted, interruptible
-from ..files.edn import Keyword, keyed
-from ..files.history import Op, clients
-from ..judge.verdict import UNKNOWN, VALID, Results, Verdict, merge
-from .client import NET_TIMEOUT
+from ..files.edn import Keyword
+from ..files.history import Op
+from ..judge.verdict import VALID, Results
 from .record import Record
-from .workloads import judge_history
-
-ABORTED_PREFIX = "The test was aborted: "
-
-
-def judge_run(record: Record) -> Verdict:
-    """Judges a run, and records the results. A run is valid if all their parts are valid.
-
-    A run is at best unknown if it was cut short, or if its analysis is interrupted.
-    """
-    events, options, facts = clients(record.history), record.options, record.facts
-    is_complete = not facts.early_end  # also if only the analysis is interrupted
-    try:
-        with interruptible():
-            verdict = judge_history(options.workload, record.history, options, not is_complete)
-    except Interrupted as signal:
-        facts.interruption = f"cut short by {signal} during the analysis, so nothing was judged"
-        verdict = Verdict.of(None, {})
-    if options.strict and verdict.warnings and not facts.broken_rule:
-        facts.broken_rule = verdict.warnings[0]
-    problems = [facts.broken_rule] if facts.broken_rule else []
-    if facts.crash:
-        problems.append(ABORTED_PREFIX + facts.crash)
-    parts: Results = {
-        Keyword("timeline"): {VALID: True},
-        Keyword("exceptions"): {VALID: not problems}
-        | ({Keyword("exceptions"): problems} if problems else {}),
-        Keyword("stats"): stats(events, record.workload.may_all_fail),
-        Keyword("availability"): availability(events, options.availability),
-        Keyword("net"): net(record),
-        Keyword("workload"): verdict.results,
-    }
-    completions = [op for op in events if op.type != "invoke"]
-    answers = [op for op in completions if op.type != "info" and op.error != NET_TIMEOUT]
-    if options.is_small and (answers or not completions):  # correct nodes may refuse them all
-        parts[Keyword("stats")][VALID] = True
-        if verdict.valid is None and not any(op.type == "ok" for op in answers):
-            parts[Keyword("workload")][VALID] = True  # nothing was judged
-    if facts.interruption:  # enough operations might have been ok in a complete run
-        for name in (Keyword("stats"), Keyword("availability")):
-            if parts[name][VALID] is False:
-                parts[name][VALID] = UNKNOWN
-        why = f"The run was {facts.interruption}"
-        entries = {"valid?": UNKNOWN, "why": why, "history-complete?": is_complete}
-        parts[Keyword("cut-short")] = keyed(entries)
-    valid = merge(part[VALID] for part in parts.values())
-    parts[VALID] = UNKNOWN if valid is None else valid
-    record.results, facts.checker_findings = parts, verdict.findings
-    return Verdict(valid, parts, verdict.findings, verdict.files)
 
 
 def stats(events: Sequence[Op], may_all_fail: Collection[str] = ()) -> Results:

@@ -20,6 +20,7 @@ from ..clock import (
     seeded_rng,
     until,
 )  # fmt: skip
+from ..files.finding import Finding
 from ..files.history import Op
 from ..files.journal import Message, shown
 from . import schedule
@@ -75,7 +76,8 @@ class Runner:
             when = when if self.record.history else "before its start"
             facts.interruption = f"cut short by {signal} {when}"
         except Broken as broken:
-            facts.broken_rule, facts.node = str(broken), broken.node_id
+            facts.broken_rule = Finding(str(broken), time=facts.end, topic=broken.topic)
+            facts.node = broken.node_id
         except Aborted as aborted:
             facts.crash, facts.node = str(aborted), aborted.node_id
         self.console.progress("")

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from ..clock import SECOND, Stop
 from ..explain import contradiction
 from ..explain.failures import failures_in_logs
-from ..explain.judgement import judge_with_rules
+from ..explain.judgement import judge_run
 from ..explain.listing import listing
 from ..explain.listing.lines import Line
 from ..files.history import clients
@@ -73,7 +73,7 @@ def attempt(options: Options, folder: Path) -> SmallRun | None:
     try:
         with _inside(folder):
             Runner(record).run()
-        judge_with_rules(record)
+        judge_run(record)
         # Where the cores are busy, a right node of real time seems to be late.
         is_fair = options.simulate or _core_wait() - waited < MAX_CORE_WAIT
         if (failure := failure_of(record)) and is_fair and not record.facts.interruption:

@@ -6,9 +6,10 @@ import re
 from collections.abc import Collection
 from typing import NamedTuple
 
+from ..files.finding import Finding
 from ..judge.verdict import Verdict, get
-from ..run.nodes.advice import UNKNOWN_DEST_TEXT
-from ..run.record import Facts, Record
+from ..run.nodes.advice import UNKNOWN_DEST_TOPIC
+from ..run.record import Record
 
 INVALID = "invalid history"  # a kind of failure
 NUMBER, EXCERPT = re.compile(r"\d+"), re.compile(r"[\"'{\[\n]")
@@ -35,10 +36,10 @@ def failure_of(record: Record) -> Failure | None:
     A few operations may all fail with right nodes, and transactions may not depend on each other.
     """
     facts = record.facts
-    if record.options.small and UNKNOWN_DEST_TEXT in facts.broken_rule:
-        return None  # the program may have written to a node that only the given test has
-    if facts.broken_rule:
-        return Failure("a node broke a rule", [_rule_name(facts)])
+    if rule := facts.broken_rule:
+        if record.options.small and rule.topic == UNKNOWN_DEST_TOPIC:
+            return None  # the program may have written to a node that only the given test has
+        return Failure("a node broke a rule", [_name_of(rule)])
     if facts.crash:
         return Failure("a node ended", ERROR.findall(facts.crash)) if facts.node else None
     results = get(record.results, "workload")
@@ -48,8 +49,6 @@ def failure_of(record: Record) -> Failure | None:
     return Failure(INVALID, {*anomalies}.difference(NOTHING_TO_JUDGE))
 
 
-def _rule_name(facts: Facts) -> str:
-    """Names the broken rule: by its topic, or else by its first words, without their numbers."""
-    if facts.violation and facts.violation.topic:
-        return facts.violation.topic
-    return EXCERPT.split(NUMBER.sub("0", facts.broken_rule))[0]
+def _name_of(rule: Finding) -> str:
+    """Names a broken rule: by its topic, or else by its first words, without their numbers."""
+    return rule.topic or EXCERPT.split(NUMBER.sub("0", rule.text))[0]

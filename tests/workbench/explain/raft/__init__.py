@@ -22,7 +22,7 @@ No right Raft may be accused, however it counts, and whatever else it does. Ther
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from ...files.finding import Finding
@@ -40,9 +40,21 @@ def broken_rules(record: Record) -> Iterator[Finding]:
     except traffic.Foreign as why:
         yield Finding(f"Raft's rules were not judged: {why}.", severity="note")
         return
-    breaches = [*safety.breaches(record, messages), *progress.breaches(record, messages)]
-    first = min(breaches, key=lambda finding: finding.time or 0, default=None)
+    first = _first_breach(record, messages)
     # With --strict, the verdict has this finding as its reason already.
-    if first and first.text != record.facts.broken_rule:
+    if first and first != record.facts.broken_rule:
         yield replace(first, severity=record.cause_or("warning"))
     yield from progress.long_wait(record, messages)
+
+
+def first_breach(record: Record) -> Finding | None:
+    """Returns the first rule that a Raft breaks; None, too, if its messages cannot be judged."""
+    try:
+        return _first_breach(record, traffic.read(record))
+    except traffic.Foreign:
+        return None
+
+
+def _first_breach(record: Record, messages: Sequence[traffic.Message]) -> Finding | None:
+    breaches = [*safety.breaches(record, messages), *progress.breaches(record, messages)]
+    return min(breaches, key=lambda finding: finding.time or 0, default=None)

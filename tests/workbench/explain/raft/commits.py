@@ -134,7 +134,8 @@ class Commits:
 
 
 def _success_text(reply: Message) -> str:
-    return f"{reply.src} told {reply.dest} that its operation was done"
+    requester = "itself" if reply.dest == reply.src else reply.dest  # a leader may forward, too
+    return f"{reply.src} told {requester} that its operation was done"
 
 
 def _objects(value: Any) -> Iterator[str]:

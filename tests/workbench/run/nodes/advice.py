@@ -34,7 +34,7 @@ from ..record import Record
 from ..workloads import describe_expected_reply
 
 MAX_STDERR_LINES = 10  # shown if a node exits and its stderr has no recognised error
-UNKNOWN_DEST_TEXT = "there is no node or client"
+UNKNOWN_DEST_TOPIC = "unknown dest"
 MAX_EXCERPT_CHARS = 300
 MESSAGE_KEYS = {"id", "src", "dest", "body"}
 MAX_DEPTH = 100  # nesting of a node's message: the history's writer and checker are recursive
@@ -90,9 +90,9 @@ class Advice:
         if not problem and bracket_count > MAX_DEPTH and _depth(message) > MAX_DEPTH:
             problem = f"it is nested deeper than {MAX_DEPTH}"
         if problem:
-            why = f"{node_id} sent a malformed message: {problem}: {excerpt(line)}"
-            raise Broken(why, node_id)
+            raise _malformed(node_id, problem, line)
         assert isinstance(message, dict)
+        self._check_dest(node_id, message, line)
         if close_reason := self._network.closed.get(message["dest"]):
             if close_reason == HAD_INIT and message["body"].get("type") == "init_ok":
                 self.remark(
@@ -158,15 +158,21 @@ class Advice:
             return f"id must be an integer, not {shown(id)}"
         if src != node_id and src not in network.servers and src not in network.clients:
             return f"src must be {shown(node_id)}, the sender's own name, not {shown(src)}"
-        if not (dest in network.servers or dest in network.clients or dest in network.closed):
-            if "in_reply_to" in message["body"]:
-                rule = "a reply goes to the src of its request"
-                return f"dest must be a node or client of this run, not {shown(dest)}; {rule}"
-            return (
-                f"{UNKNOWN_DEST_TEXT} {dest[:MAX_EXCERPT_CHARS]}; the nodes and services of this "
-                f"run are {', '.join(network.servers)}"
-            )
         return ""
+
+    def _check_dest(self, node_id: str, message: Message, line: bytes) -> None:
+        """Raises Broken if the run has never had the receiver of a message."""
+        network, dest = self._network, message["dest"]
+        if dest in network.servers or dest in network.clients or dest in network.closed:
+            return
+        if "in_reply_to" in message["body"]:
+            problem = f"dest must be a node or client of this run, not {shown(dest)}"
+            raise _malformed(node_id, f"{problem}; a reply goes to the src of its request", line)
+        problem = (
+            f"there is no node or client {dest[:MAX_EXCERPT_CHARS]}; the nodes and services of "
+            f"this run are {', '.join(network.servers)}"
+        )
+        raise _malformed(node_id, problem, line, UNKNOWN_DEST_TOPIC)
 
     def malformed(self, client: Client, f: str, value: Any, problem: str) -> None:
         """Warns of a reply that breaks the rules of its workload."""
@@ -176,6 +182,10 @@ class Advice:
             f"{client.node_id} sent a malformed reply to {operation}: {problem}: "
             f"{shown(client.reply)}",
         )  # fmt: skip
+
+
+def _malformed(node_id: str, problem: str, line: bytes, topic: str = "") -> Broken:
+    return Broken(f"{node_id} sent a malformed message: {problem}: {excerpt(line)}", node_id, topic)
 
 
 def describe_failed_start(client: Client, error: Exception) -> str:
