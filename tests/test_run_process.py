@@ -160,7 +160,8 @@ def test_a_request_to_a_node_that_has_closed_its_stdout_is_explained(tmp_path: P
     [
         ("sys.stdin.readline()",
          "A request to n0 was not answered: nothing has come from its stdout."),
-        ("pass", " in time: n0 has read nothing from its stdin since 0.0 s\nif it is still start"),
+        ("pass", " in time: n0 has read nothing from its stdin since "),
+        ("pass", " s\nif it is still starting: let it start faster"),
         ("print('{}', end='', flush=True)",
          "n0 printed 2 bytes on stdout without a newline at their end: {}"),
         ("""print('{"src": "n0", "dest": "c0", "body": {"type": "init_ok"}}', flush=True)""",

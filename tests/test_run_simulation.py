@@ -173,6 +173,9 @@ ENDLESS = {
     "@node.on('echo')\ndef wait(msg):\n    while True: pass": (
         "n0 cannot be simulated: wait (program.py, line 7) has not returned after "
     ),
+    "node.on('echo', lambda msg: threading.Semaphore(0).acquire(), blocking=True)": (
+        "n0 cannot be simulated: a blocking handler runs without end, or waits for something other"
+    ),
     "node.every(0, lambda: None)": "n0 cannot be simulated: its timers take more than 20,000 turns",
     "node.on('hello', lambda msg: [node.send('n0', msg['body']) for _ in 'ab'])\n"
     "node.after(1, lambda: node.send(node.node_id, {'type': 'hello'}))": (
@@ -187,6 +190,25 @@ def test_what_has_no_end_ends_the_run(
 ) -> None:
     monkeypatch.setattr(simulation, "MAX_TURN_SECONDS", 1.0)  # enough even on a busy machine
     assert ENDLESS[program] in simulate(tmp_path, program, "-w echo --time-limit 3").facts.crash
+
+
+@pytest.mark.parametrize("blocking", [False, True])
+def test_a_handler_is_not_blamed_for_the_time_in_which_the_bench_was_stopped(
+    blocking: bool, tmp_path: Path
+) -> None:
+    """As with Ctrl-Z, or on a machine that has no core for it. A shell lets it go on."""
+    stop = f"kill -STOP $PPID; sleep {simulation.MAX_TURN_SECONDS + 1}; kill -CONT $PPID"
+    program = runnable(tmp_path / "program.py", NODE.format(f"""
+import os
+
+@node.on("echo", blocking={blocking})
+def echo(msg):
+    os.system({stop!r})
+    node.reply(msg, {{"type": "echo_ok", "echo": "x"}})
+"""))
+    words = f"test -w echo --simulate --node-count 1 --time-limit 1 --bin {program}"
+    status, out, _ = maelstrom(tmp_path, *words.split(), "--operations", '[0 0 :echo "x"]')
+    assert status == 0, out
 
 
 REFUSED = {

@@ -24,7 +24,8 @@ from typing import Any
 
 SECOND = 1_000_000_000  # ns
 MILLISECOND = SECOND // 1000  # ns
-TURN_GRACE_SECONDS = 0.5  # real time left to a simulated node's turn after Ctrl-C
+ALARM_SECONDS = 0.25  # real time between two alarms of the watchdog
+GRACE_ALARMS = 2  # left to a simulated node's turn after Ctrl-C
 
 
 class Stop(BaseException):
@@ -52,6 +53,10 @@ class Broken(Stop):
 
 class Aborted(Stop):
     """The run cannot go on, so there is no verdict."""
+
+
+class Overdue(Stop):
+    """A simulated node's turn has lasted too long."""
 
 
 def milliseconds(ns: float) -> str:
@@ -208,8 +213,7 @@ class VirtualTime(asyncio.AbstractEventLoop):
     def add_signal_handler(self, number: int, callback: Any, *args: Any) -> None:
         def handle(*_: object) -> None:
             self.call_soon(callback, *args)
-            if any(signal.getitimer(signal.ITIMER_REAL)):  # a node's turn runs, perhaps without end
-                signal.setitimer(signal.ITIMER_REAL, TURN_GRACE_SECONDS, TURN_GRACE_SECONDS)
+            watchdog.hurry()  # a node's turn may be running, perhaps without end
 
         signal.signal(number, handle)
 
@@ -228,18 +232,47 @@ class RealTime(asyncio.SelectorEventLoop):
         return time.monotonic() - self._origin
 
 
+class Watchdog:
+    """Raises Overdue in a simulated node's turn that does not end. Works inside `interruptible`.
+
+    It counts alarms, not seconds. While this process is stopped, or waits for a core, all alarms
+    merge into one. So no node is blamed for that time.
+    """
+
+    def __init__(self) -> None:
+        self._limit = self._alarms = 0
+
+    def start(self, seconds: float) -> None:
+        self._limit, self._alarms = round(seconds / ALARM_SECONDS), 0
+        signal.setitimer(signal.ITIMER_REAL, ALARM_SECONDS, ALARM_SECONDS)
+
+    def stop(self) -> None:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+    def hurry(self) -> None:
+        """Leaves the present turn only a moment."""
+        self._limit, self._alarms = GRACE_ALARMS, 0
+
+    def on_alarm(self, number: int, frame: object) -> None:
+        self._alarms += 1
+        if self._alarms >= self._limit:
+            self._alarms = 0  # the node may catch the exception, and go on
+            raise Overdue
+
+
+watchdog = Watchdog()  # a process has only one timer for alarms
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Lets Ctrl-C, kill, a closed terminal and a timer's alarm raise Interrupted in the block."""
+    """Lets Ctrl-C, kill and a closed terminal raise Interrupted in the block."""
 
     def interrupt(number: int, frame: object) -> None:
         raise Interrupted(signal.Signals(number).name)
 
-    numbers = (*STOP_SIGNALS, signal.SIGALRM)
-    old_handlers = {number: signal.signal(number, interrupt) for number in numbers}
+    old_handlers = {number: signal.signal(number, interrupt) for number in STOP_SIGNALS}
+    old_handlers[signal.SIGALRM] = signal.signal(signal.SIGALRM, watchdog.on_alarm)
     try:
         yield
     finally:

@@ -12,7 +12,6 @@ import json
 import math
 import os
 import random
-import signal
 import sqlite3
 import sys
 import time
@@ -26,7 +25,7 @@ from typing import Any, NoReturn
 import node as node_module
 from node import encode
 
-from ...clock import Aborted, Interrupted, now, seeded_rng
+from ...clock import Aborted, Overdue, now, seeded_rng, watchdog
 from ...files.journal import Message
 from ...files.node_log import NodeLog
 from ..options import Options
@@ -41,7 +40,7 @@ MAX_KILL_DELAY_SECONDS = 0.2  # the kill strikes by then, even if the node takes
 MAX_EVENTS_PER_SECOND = 20_000  # a node's messages and timers; more count as an endless loop
 REAL_CONNECT, REAL_TIME = sqlite3.connect, time.perf_counter  # before they are replaced
 REAL_BREAKPOINT_HOOK = sys.breakpointhook
-MAX_TURN_SECONDS = 5.0  # real time; above MAX_HANDLER_SECONDS, whose error says more
+MAX_TURN_SECONDS = 5.0  # real time
 
 
 class Clock:
@@ -260,13 +259,13 @@ class SimulatedNode:
         """Runs the program with its stand-ins in place. Aborts the run after MAX_TURN_SECONDS."""
         start = REAL_TIME()
         if not is_debugged():
-            signal.setitimer(signal.ITIMER_REAL, MAX_TURN_SECONDS, MAX_TURN_SECONDS)
+            watchdog.start(MAX_TURN_SECONDS)
         try:
             with self._stand_ins:
                 action()
-        except Interrupted as error:
+        except Overdue as error:
             frames = traceback.extract_tb(error.__traceback__)
-            bench_paths = (node_module.__file__, str(Path(__file__).parent))
+            bench_paths = (node_module.__file__, str(Path(__file__).parents[2]))
             node_frames = (frame for frame in frames if not frame.filename.startswith(bench_paths))
             frame = next(node_frames, frames[-1])
             raise Aborted(
@@ -276,7 +275,7 @@ class SimulatedNode:
                 'must not wait, unless it is registered with @node.on("type", blocking=True)'
             ) from None
         finally:
-            signal.setitimer(signal.ITIMER_REAL, 0)
+            watchdog.stop()
 
     def _breakpoint(self, *args: Any, **options: Any) -> None:
         """Stands in for sys.breakpointhook. An IDE's hook or $PYTHONBREAKPOINT has priority."""

@@ -13,17 +13,16 @@ import traceback
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from queue import Empty, SimpleQueue
+from queue import SimpleQueue
 from random import Random
 from typing import Any, NoReturn
 
 from node import Node
 
-from ...clock import Aborted, Stop
+from ...clock import Aborted, Overdue, Stop
 from ...files.journal import Message
 
 NEVER = math.inf
-MAX_HANDLER_SECONDS = 3.0  # real time in which a blocking handler must wait or return
 
 
 class Killed(BaseException):
@@ -105,7 +104,6 @@ class HandlerThread:
 
     def __init__(self, node: VirtualNode, action: Callable[[], object]) -> None:
         self.node, self._loop, self._replies = node, asyncio._get_running_loop(), list[Any]()
-        self.is_debugged = False  # whether the thread is stopped at a breakpoint
         self._resumes = SimpleQueue[bool]()  # to the thread: False to run, True to die
         self._yields = SimpleQueue[BaseException | None]()  # from the thread: its error or None
         _thread.start_new_thread(self._run, (action,))  # threading.Thread is refused
@@ -127,17 +125,14 @@ class HandlerThread:
     def step(self) -> None:
         """Called on the main thread: runs the handler until it waits again or ends."""
         self._resumes.put(False)
-        while True:
-            try:
-                error = self._yields.get(timeout=MAX_HANDLER_SECONDS)
-                break
-            except Empty:
-                if not self.is_debugged:
-                    raise Aborted(
-                        f"{self.node.node_id} cannot be simulated: a blocking handler runs without "
-                        "end, or waits for something other than node.sync_rpc, time.sleep or a "
-                        "threading.Lock; run it without --simulate"
-                    ) from None
+        try:
+            error = self._yields.get()
+        except Overdue:
+            raise Aborted(
+                f"{self.node.node_id} cannot be simulated: a blocking handler runs without end, or "
+                "waits for something other than node.sync_rpc, time.sleep or a threading.Lock; run "
+                "it without --simulate"
+            ) from None
         if error:
             raise error
 
