@@ -98,7 +98,7 @@ def test_the_log_has_the_output_and_the_results_for_scripts(folder: Path) -> Non
 
 
 def test_quiet_prints_one_line(folder: Path) -> None:
-    words = "test -w echo --node-count 1 --time-limit 1 --search 0 --quiet --bin"
+    words = "test -w echo --node-count 1 --simulate --time-limit 1 --search 0 --quiet --bin"
     nodes = ROOT / "tests" / "nodes"
     assert maelstrom(folder, *words.split(), str(nodes / "echo.py"))[:2] == (0, "valid\n")
     status, out, _ = maelstrom(folder, *words.split(), str(nodes / "counter.py"))

@@ -50,6 +50,27 @@ def by_time(message: Sent) -> int:
     return message.sent
 
 
+@pytest.mark.parametrize(
+    ("code", "name"),
+    [(11, " (temporarily-unavailable)"), (99, ", which Maelstrom does not define")],
+)
+def test_if_no_operation_is_ok_the_error_and_the_wanted_reply_are_told(
+    code: int, name: str, tmp_path: Path
+) -> None:
+    error = {"type": "error", "code": code, "text": "busy"}
+    program = f"node.on('echo', lambda msg: node.reply(msg, {error}))"
+    text = "\n".join(findings(simulate(tmp_path, program, "-w echo --time-limit 1")))
+    assert "No echo operation was ok, so the test cannot be valid: " in text
+    assert f'the error {code}{name}, "busy".\nThe reply that is wanted: {{"type": "echo_ok"' in text
+
+
+def test_clients_that_wait_in_vain_miss_the_rate(tmp_path: Path) -> None:
+    mute = "node.on('echo', lambda msg: None)"
+    texts = findings(simulate(tmp_path, mute, "-w echo --rate 20 --time-limit 0.5"))
+    assert texts[-1].startswith("The clients could not keep the rate: ")
+    assert texts[-1].endswith("; 1 timed out.")
+
+
 def test_the_commonest_errors_are_told_if_they_are_many(tmp_path: Path) -> None:
     """Also if some operations of each kind were ok. What the data explain does not count."""
     program = """

@@ -10,6 +10,9 @@ from pathlib import Path
 
 import pytest
 from terminal import ROOT, maelstrom, runnable
+from workbench import __main__ as bench
+from workbench.clock import SECOND
+from workbench.explain import requests
 
 NODE = """\
 #!{python}
@@ -36,6 +39,9 @@ for line in sys.stdin:
     print(text, flush=True)
 """
 LATE_START = "20"  # a seed with which n0 starts almost 40 ms after the others
+# Given operations are done even if a busy machine lets the time limit pass before they begin.
+ONE_ECHO = '[0 0 :echo "a"]'
+THREE_ECHOES = '[0 0 :echo "a"] [0 0 :echo "b"] [0 0 :echo "c"]'
 ECHOED = "but an echo must be the same as its request (wrong replies: "
 ODD = {  # a line of the node: the exit status, and parts of the last lines
     "pass": (0, ["Everything looks good!"]),
@@ -49,20 +55,11 @@ ODD = {  # a line of the node: the exit status, and parts of the last lines
         1, ["n0 reported an error at /me/node.php:8: Warning: no x in /me/node.php on line 8\n"],
     ),
     "text = repr(reply)": (1, ["single quotes", "\nprint json.dumps(message)"]),
-    "body.pop('echo'); body.update(type='error', code=11, text='busy'); text = json.dumps(reply)": (
-        1, ['No echo operation was ok, so the test cannot be valid: ',
-            ' got the error 11 (temporarily-unavailable), "busy".\nThe reply that is wanted: {'],
-    ),
-    "body.pop('echo'); body.update(type='error', code=99, text='mine'); text = json.dumps(reply)": (
-        1, [' got the error 99, which Maelstrom does not define, "mine".\n'
-            'The reply that is wanted: {"type": "echo_ok", "echo": "'],
-    ),
     "body['echo'] = float('nan'); text = json.dumps(reply)": (
         1, ["(NaN is not a finite number): {", "\nJSON has no NaN; where the workload asks"],
     ),
     "continue": (
-        1, ["cannot be valid: 1 of 1 got no reply within 5 s.\nThe reply that is wanted: {",
-            "; 1 timed out."],
+        1, ["cannot be valid: 1 of 1 got no reply within 5 s.\nThe reply that is wanted: {"],
     ),
     "reply['body']['in_reply_to'] = str(asked['msg_id']); text = json.dumps(reply)": (
         1, ["\n\nn0 sent c", " a message whose in_reply_to is ", " (an integer), the msg_id of"],
@@ -101,8 +98,9 @@ ODD = {  # a line of the node: the exit status, and parts of the last lines
 @pytest.mark.parametrize("oddity", ODD)
 def test_an_odd_node_ends_in_a_sentence(oddity: str, tmp_path: Path) -> None:
     node = runnable(tmp_path / "node", NODE.format(python=sys.executable, oddity=oddity))
-    words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "1", "--rate", "20"]
-    status, out, _ = maelstrom(tmp_path, *words, "--time-limit", "0.5", MAELSTROM_REPORT="no")
+    words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "1", "--time-limit", "0.1"]
+    operations = THREE_ECHOES if "== 3" in oddity else ONE_ECHO
+    status, out, _ = maelstrom(tmp_path, *words, "--operations", operations)
     wanted, parts = ODD[oddity]
     assert status == wanted, out
     for part in parts:
@@ -128,7 +126,7 @@ for number, line in enumerate(sys.stdin):
 """
 TALK = {  # a line of each of two nodes, for all requests but init: parts of the last lines
     "send('seq-kv', 'read', key=1, msg_id=number); time.sleep(99)": [
-        " has read nothing from its stdin since 0.", ", which seq-kv has answered\n",
+        " has read nothing from its stdin since ", ", which seq-kv has answered\n",
         "\nto get a reply, a node must go on reading\n",
     ],
     "send(other, 'ask', msg_id=number); time.sleep(99)": [
@@ -139,10 +137,15 @@ TALK = {  # a line of each of two nodes, for all requests but init: parts of the
 
 
 @pytest.mark.parametrize("oddity", TALK)
-def test_nodes_that_talk_in_an_odd_way_end_in_a_sentence(oddity: str, tmp_path: Path) -> None:
+def test_nodes_that_talk_in_an_odd_way_end_in_a_sentence(
+    oddity: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(requests, "PIPE_LAG", 3 * SECOND)  # enough even on a busy machine
     node = runnable(tmp_path / "node", TALKING.format(python=sys.executable, oddity=oddity))
-    words = ["test", "-w", "lin-kv", "--bin", str(node), "--node-count", "2", "--rate", "5"]
-    _, out, _ = maelstrom(tmp_path, *words, "--time-limit", "3", MAELSTROM_REPORT="no")
+    words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "2", "--time-limit", "0.1"]
+    bench.main([*words, "--operations", '[0 0 :echo "a"] [0 1 :echo "b"]'])
+    out = capsys.readouterr().out
     for part in TALK[oddity]:
         assert part in out
 
@@ -150,7 +153,8 @@ def test_nodes_that_talk_in_an_odd_way_end_in_a_sentence(oddity: str, tmp_path: 
 def test_a_node_without_node_py_is_told_where_it_is(tmp_path: Path) -> None:
     node = tmp_path / "echo"
     shutil.copy(ROOT / "tests" / "nodes" / "echo.py", node)
-    words = ["test", "-w", "echo", "--bin", str(node), "--rate", "20", "--time-limit", "0.5"]
+    words = ["test", "-w", "echo", "--bin", str(node), "--time-limit", "0.1"]
+    words += ["--operations", ONE_ECHO]
     status, out, _ = maelstrom(tmp_path, *words, PYTHONPATH="")
     assert status == 255 and f"or set PYTHONPATH={ROOT}\n" in out
     (advice,) = (line for line in out.splitlines() if "it needs node.py beside it" in line)

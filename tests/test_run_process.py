@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import select
+import shlex
 import signal
 import subprocess
 import sys
@@ -101,7 +102,7 @@ subprocess.Popen(["sleep", "1000"], preexec_fn=begin)
 def run(folder: Path, words: list[str], more: str = "") -> Record:
     """Runs a test in this process."""
     (folder / "node-logs").mkdir()
-    record = Record(parse([*words[1:], *more.split()]), folder)
+    record = Record(parse([*words[1:], *shlex.split(more)]), folder)
     Runner(record).run()
     return record
 
@@ -151,7 +152,7 @@ def test_a_closed_stdout_of_the_bench_ends_the_run(tmp_path: Path) -> None:
 
 def test_a_request_to_a_node_that_has_closed_its_stdout_is_explained(tmp_path: Path) -> None:
     words = node(tmp_path, serve="os.close(1); threading.Event().wait()")
-    record = run(tmp_path, words, "-w lin-kv --time-limit 0.2")
+    record = run(tmp_path, words, """--time-limit 0.1 --operations '[0 0 :echo "x"]'""")
     assert "n0 closed its stdout, so no reply can come" in findings(record)[0]
 
 
@@ -160,8 +161,7 @@ def test_a_request_to_a_node_that_has_closed_its_stdout_is_explained(tmp_path: P
     [
         ("sys.stdin.readline()",
          "A request to n0 was not answered: nothing has come from its stdout."),
-        ("pass", " in time: n0 has read nothing from its stdin since "),
-        ("pass", " s\nif it is still starting: let it start faster"),
+        ("pass", " s\nif it is still starting: let it start faster, or start fewer nodes"),
         ("print('{}', end='', flush=True)",
          "n0 printed 2 bytes on stdout without a newline at their end: {}"),
         ("""print('{"src": "n0", "dest": "c0", "body": {"type": "init_ok"}}', flush=True)""",

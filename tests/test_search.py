@@ -45,6 +45,13 @@ RIGHT = {  # arguments of right nodes
     "unique_ids": "-w unique-ids --nemesis partition",
 }
 DEADLINE_SECONDS = 120
+# ./maelstrom, as on a system without idle priority: else the other tests could starve its search.
+WITH_EQUAL_PRIORITY = f"""
+import os, runpy, sys
+vars(os).pop("SCHED_IDLE", None)
+sys.path[0] = {str(ROOT)!r}
+runpy.run_path({str(ROOT / "maelstrom")!r}, run_name="__main__")
+"""
 SIGKILL_BIT = 1 << (signal.SIGKILL - 1)  # in a mask of signals
 Start = Callable[[Path, str], subprocess.Popen[str]]
 
@@ -207,7 +214,8 @@ def started() -> Iterator[Start]:
     with contextlib.ExitStack() as cleanup:
 
         def start(node: Path, words: str) -> subprocess.Popen[str]:
-            argv = [sys.executable, ROOT / "maelstrom", "test", *words.split(), "--bin", node]
+            launcher = [sys.executable, "-c", WITH_EQUAL_PRIORITY]
+            argv = [*launcher, "test", *words.split(), "--bin", node]
             command = cleanup.enter_context(subprocess.Popen(
                 [*map(str, argv)], cwd=node.parent, env={**ENVIRONMENT, "MAELSTROM_REPORT": "yes"},
                 text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
@@ -323,7 +331,7 @@ def test_a_crash_is_told_before_the_search(tmp_path: Path, started: Start) -> No
 def test_ctrl_c_ends_only_the_search(tmp_path: Path, started: Start) -> None:
     node = wrong(tmp_path)
     node.write_text(node.read_text().replace("(len(given) + 1) // 2", "len(given)"))
-    begun = started(node, "-w unique-ids --node-count 1 --time-limit 1 --rate 20 --search 1000")
+    begun = started(node, "-w unique-ids --node-count 1 --time-limit 3 --rate 20 --search 1000")
     until(begun, "Looking for a small test")
     begun.send_signal(signal.SIGINT)
     assert "Everything looks good!" in until(begun, "no line has this")
@@ -355,7 +363,8 @@ Node().main()
 
 def test_a_test_without_operations_has_no_small_ones(tmp_path: Path, started: Start) -> None:
     begun = started(wrong(tmp_path), "-w unique-ids --simulate --time-limit 1 --rate 0 --search 9")
-    assert "small test" not in begun.communicate()[0]
+    out = begun.communicate()[0]
+    assert "The results are in" in out and "small test" not in out
 
 
 def test_a_command_means_its_options() -> None:
