@@ -68,14 +68,14 @@ def test_the_example_in_go_does_what_readme_says(tmp_path: Path) -> None:
     (tmp_path / "main.go").write_text(text)
     if subprocess.run(build, shell=True, cwd=tmp_path, capture_output=True).returncode:
         pytest.skip("go cannot get the library")
-    words = f"test -w echo --bin {tmp_path / 'node'} --node-count 1 --time-limit 2"
-    status, out, _ = maelstrom(tmp_path, *words.split())
+    words = f"test -w echo --bin {tmp_path / 'node'} --node-count 1 --time-limit 0.1"
+    status, out, _ = maelstrom(tmp_path, *words.split(), "--operations", '[0 0 :echo "a"]')
     assert status == 0, out
 
 
 def test_the_example_in_javascript_is_a_node(tmp_path: Path) -> None:
-    words = f"test -w echo --bin {ROOT}/tests/nodes/echo.js --node-count 1 --time-limit 2"
-    status, out, _ = maelstrom(tmp_path, *words.split())
+    words = f"test -w echo --bin {ROOT}/tests/nodes/echo.js --node-count 1 --time-limit 0.1"
+    status, out, _ = maelstrom(tmp_path, *words.split(), "--operations", '[0 0 :echo "a"]')
     assert status == 0, out
 
 

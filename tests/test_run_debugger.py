@@ -9,9 +9,9 @@ import sys
 from pathlib import Path
 
 import pytest
-import workbench.run.nodes.debugger  # noqa: F401  (loading it exceeds MAX_TURN_SECONDS)
+import workbench.run.nodes.debugger  # noqa: F401  (loading it exceeds MAX_HANDLER_SECONDS)
 from simulated import ends, problems, simulate
-from workbench.run.nodes import simulation
+from workbench.run.nodes import simulation, virtual_node
 
 PROGRAM = """
 seen = []
@@ -47,6 +47,7 @@ def screen(monkeypatch: pytest.MonkeyPatch) -> io.StringIO:
     screen = io.StringIO()
     monkeypatch.setattr(sys, "__stdout__", screen)
     monkeypatch.setattr(simulation, "MAX_TURN_SECONDS", 1)  # less than a user takes at a prompt
+    monkeypatch.setattr(virtual_node, "MAX_HANDLER_SECONDS", 1)
     return screen
 
 

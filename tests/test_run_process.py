@@ -171,7 +171,7 @@ def test_a_request_to_a_node_that_has_closed_its_stdout_is_explained(tmp_path: P
 def test_a_node_without_an_answer_to_its_init_is_explained(
     answer: str, cause: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster, "INIT_TIMEOUT_SECONDS", 2.0)
+    monkeypatch.setattr(cluster, "INIT_TIMEOUT_SECONDS", 5.0)  # for Python on a busy machine
     words = node(tmp_path, f"{answer}; threading.Event().wait()")
     assert cause in findings(run(tmp_path, words))[0]
 

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from simulated import ECHO, NODE, ends, problems, simulate
 from terminal import ENVIRONMENT, ROOT, maelstrom, runnable
+from workbench import clock
 from workbench.clock import SECOND
 from workbench.run.nodes import simulation
 
@@ -196,7 +197,7 @@ def test_what_has_no_end_ends_the_run(
 def test_a_handler_is_not_blamed_for_the_time_in_which_the_bench_was_stopped(
     blocking: bool, tmp_path: Path
 ) -> None:
-    """As with Ctrl-Z, or on a machine that has no core for it. A shell lets it go on."""
+    """As with Ctrl-Z. A shell lets it go on."""
     stop = f"kill -STOP $PPID; sleep {simulation.MAX_TURN_SECONDS + 1}; kill -CONT $PPID"
     program = runnable(tmp_path / "program.py", NODE.format(f"""
 import os
@@ -209,6 +210,21 @@ def echo(msg):
     words = f"test -w echo --simulate --node-count 1 --time-limit 1 --bin {program}"
     status, out, _ = maelstrom(tmp_path, *words.split(), "--operations", '[0 0 :echo "x"]')
     assert status == 0, out
+
+
+def test_a_handler_is_not_blamed_for_the_wait_for_a_core(monkeypatch: pytest.MonkeyPatch) -> None:
+    def alarm(time: float, waited: float) -> None:
+        monkeypatch.setattr(clock, "REAL_TIME", lambda: time)
+        monkeypatch.setattr(clock, "core_wait", lambda: waited)
+        watchdog.on_alarm(0, None)
+
+    watchdog = clock.Watchdog()
+    watchdog.start(5)
+    watchdog.stop()  # this test gives the alarms
+    alarm(time=0, waited=0)
+    alarm(time=60, waited=56)
+    with pytest.raises(clock.Overdue):
+        alarm(time=61, waited=56)
 
 
 REFUSED = {

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 import world as world_module
+from workbench.clock import Aborted
 from world import World
 
 from node import Message
@@ -96,6 +97,14 @@ def test_a_blocking_handler_waits_while_time_goes_on(tmp_path: Path) -> None:
     asked = world.request("n0", {"type": "ask"})
     assert world.until(lambda: world.answer(asked))["code"] == 0
     assert world.time == 0.8
+
+
+def test_a_blocking_handler_that_waits_without_end_fails_the_test(tmp_path: Path) -> None:
+    wait = "__import__('queue').SimpleQueue().get()"
+    world = echo(tmp_path, f"node.on('ask', lambda msg: {wait}, blocking=True)")
+    with pytest.raises(Aborted, match="a blocking handler runs without end"):
+        world.request("n0", {"type": "ask"})
+        world.advance(1)
 
 
 def test_errors_tell_what_to_do(tmp_path: Path) -> None:

@@ -20,12 +20,13 @@ from functools import partial
 from hashlib import blake2b
 from heapq import heappop, heappush
 from itertools import count
+from pathlib import Path
 from typing import Any
 
 SECOND = 1_000_000_000  # ns
 MILLISECOND = SECOND // 1000  # ns
 ALARM_SECONDS = 0.25  # real time between two alarms of the watchdog
-GRACE_ALARMS = 2  # left to a simulated node's turn after Ctrl-C
+REAL_TIME = time.perf_counter  # before a simulation replaces it
 
 
 class Stop(BaseException):
@@ -232,31 +233,43 @@ class RealTime(asyncio.SelectorEventLoop):
         return time.monotonic() - self._origin
 
 
+def core_wait() -> float:
+    """Returns how many seconds this process has waited for a core, as far as Linux tells it."""
+    try:
+        return int(Path("/proc/self/schedstat").read_text().split()[1]) / SECOND
+    except OSError:
+        return 0.0
+
+
 class Watchdog:
     """Raises Overdue in a simulated node's turn that does not end. Works inside `interruptible`.
 
-    It counts alarms, not seconds. While this process is stopped, or waits for a core, all alarms
-    merge into one. So no node is blamed for that time.
+    The wait for a core is not the node's fault, so it does not count. Neither does the time until
+    the first alarm: this process may have been stopped meanwhile, as with Ctrl-Z.
     """
 
     def __init__(self) -> None:
-        self._limit = self._alarms = 0
+        self._seconds = 0.0
+        self._first_alarm_at: float | None = None
 
     def start(self, seconds: float) -> None:
-        self._limit, self._alarms = round(seconds / ALARM_SECONDS), 0
+        self._seconds, self._first_alarm_at = seconds, None
         signal.setitimer(signal.ITIMER_REAL, ALARM_SECONDS, ALARM_SECONDS)
 
     def stop(self) -> None:
         signal.setitimer(signal.ITIMER_REAL, 0)
 
     def hurry(self) -> None:
-        """Leaves the present turn only a moment."""
-        self._limit, self._alarms = GRACE_ALARMS, 0
+        """Leaves the turn that is being watched only a moment."""
+        if any(signal.getitimer(signal.ITIMER_REAL)):
+            self.start(ALARM_SECONDS)
 
     def on_alarm(self, number: int, frame: object) -> None:
-        self._alarms += 1
-        if self._alarms >= self._limit:
-            self._alarms = 0  # the node may catch the exception, and go on
+        moment = REAL_TIME() - core_wait()
+        if self._first_alarm_at is None:
+            self._first_alarm_at = moment
+        elif moment - self._first_alarm_at >= self._seconds:
+            self._first_alarm_at = None  # the node may catch the exception, and go on
             raise Overdue
 
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from ..clock import SECOND, Stop
+from ..clock import SECOND, Stop, core_wait
 from ..explain import contradiction
 from ..explain.failures import failures_in_logs
 from ..explain.judgement import judge_run
@@ -69,13 +69,13 @@ class LimitedJournal(Journal):
 def attempt(options: Options, folder: Path) -> SmallRun | None:
     """Runs a test in a folder of its own, which stays only if the test fails."""
     (folder / "node-logs").mkdir(parents=True)
-    record, small, waited = Record(options, folder, journal=LimitedJournal()), None, _core_wait()
+    record, small, waited = Record(options, folder, journal=LimitedJournal()), None, core_wait()
     try:
         with _inside(folder):
             Runner(record).run()
         judge_run(record)
         # Where the cores are busy, a right node of real time seems to be late.
-        is_fair = options.simulate or _core_wait() - waited < MAX_CORE_WAIT
+        is_fair = options.simulate or core_wait() - waited < MAX_CORE_WAIT
         if (failure := failure_of(record)) and is_fair and not record.facts.interruption:
             record.write()
             small = _small_run(record, failure)
@@ -97,14 +97,6 @@ def _small_run(record: Record, failure: Failure) -> SmallRun:
         until_failure=until_failure(record), steps=steps, guilty=_guilty_steps(record, steps),
         is_sure=bool(record.facts.early_end or {*failure.anomalies} - CURABLE_ANOMALIES),
     )  # fmt: skip
-
-
-def _core_wait() -> float:
-    """Returns how many seconds this process has waited for a core, as far as Linux tells it."""
-    try:
-        return int(Path("/proc/self/schedstat").read_text().split()[1]) / SECOND
-    except OSError:
-        return 0.0
 
 
 @contextmanager

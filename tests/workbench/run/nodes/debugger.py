@@ -71,7 +71,7 @@ class Debugger(pdb.Pdb):
             node_ids = [name for name, node in nodes.items() if node is thread.node]
         else:
             node_ids = [name for name, node in nodes.items() if node and node._turn_of]
-        with self._at_prompt(thread, {name: Variables(node) for name, node in nodes.items()}):
+        with self._suspend_limits(thread, {name: Variables(node) for name, node in nodes.items()}):
             if self._last_stop != (node_ids, now()):
                 self._last_stop = node_ids, now()
                 self.message(
@@ -93,12 +93,14 @@ class Debugger(pdb.Pdb):
         return frame.f_code.co_filename.startswith(self._folder) and super().stop_here(frame)
 
     @contextmanager
-    def _at_prompt(
+    def _suspend_limits(
         self, thread: HandlerThread | None, nodes: dict[str, Variables]
     ) -> Iterator[None]:
-        """Suspends the time limit of a turn at the prompt, and lets Ctrl-C end only a command."""
+        """Suspends the time limits of a turn at the prompt, and lets Ctrl-C end only a command."""
         timer = signal.setitimer(signal.ITIMER_REAL, 0)
-        if not thread:  # only the main thread may set a handler
+        if thread:
+            thread.is_debugged = True
+        else:
             old_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
         vars(builtins)["nodes"] = nodes
         try:
@@ -106,6 +108,8 @@ class Debugger(pdb.Pdb):
                 yield
         finally:
             del vars(builtins)["nodes"]
-            if not thread:
+            if thread:
+                thread.is_debugged = False
+            else:
                 signal.signal(signal.SIGINT, old_handler)
             signal.setitimer(signal.ITIMER_REAL, *timer)

@@ -14,7 +14,6 @@ import os
 import random
 import sqlite3
 import sys
-import time
 import traceback
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -25,7 +24,7 @@ from typing import Any, NoReturn
 import node as node_module
 from node import encode
 
-from ...clock import Aborted, Overdue, now, seeded_rng, watchdog
+from ...clock import REAL_TIME, Aborted, Overdue, now, seeded_rng, watchdog
 from ...files.journal import Message
 from ...files.node_log import NodeLog
 from ..options import Options
@@ -38,9 +37,9 @@ MAX_CLOCK_OFFSET_SECONDS = 1000.0  # between the clocks of two nodes at the star
 MAX_KILL_DELAY_STEPS = 16  # a kill strikes before one of this many next steps of a node
 MAX_KILL_DELAY_SECONDS = 0.2  # the kill strikes by then, even if the node takes few steps
 MAX_EVENTS_PER_SECOND = 20_000  # a node's messages and timers; more count as an endless loop
-REAL_CONNECT, REAL_TIME = sqlite3.connect, time.perf_counter  # before they are replaced
+REAL_CONNECT = sqlite3.connect  # before it is replaced
 REAL_BREAKPOINT_HOOK = sys.breakpointhook
-MAX_TURN_SECONDS = 5.0  # real time
+MAX_TURN_SECONDS = 5.0  # real time; above MAX_HANDLER_SECONDS, whose error says more
 
 
 class Clock:

@@ -13,16 +13,17 @@ import traceback
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from random import Random
 from typing import Any, NoReturn
 
 from node import Node
 
-from ...clock import Aborted, Overdue, Stop
+from ...clock import ALARM_SECONDS, Aborted, Overdue, Stop
 from ...files.journal import Message
 
 NEVER = math.inf
+MAX_HANDLER_SECONDS = 3.0  # real time in which a blocking handler must wait or return
 
 
 class Killed(BaseException):
@@ -104,6 +105,7 @@ class HandlerThread:
 
     def __init__(self, node: VirtualNode, action: Callable[[], object]) -> None:
         self.node, self._loop, self._replies = node, asyncio._get_running_loop(), list[Any]()
+        self.is_debugged = False  # whether the thread is stopped at a breakpoint
         self._resumes = SimpleQueue[bool]()  # to the thread: False to run, True to die
         self._yields = SimpleQueue[BaseException | None]()  # from the thread: its error or None
         _thread.start_new_thread(self._run, (action,))  # threading.Thread is refused
@@ -126,7 +128,7 @@ class HandlerThread:
         """Called on the main thread: runs the handler until it waits again or ends."""
         self._resumes.put(False)
         try:
-            error = self._yields.get()
+            error = self._wait_for_yield()
         except Overdue:
             raise Aborted(
                 f"{self.node.node_id} cannot be simulated: a blocking handler runs without end, or "
@@ -135,6 +137,19 @@ class HandlerThread:
             ) from None
         if error:
             raise error
+
+    def _wait_for_yield(self) -> BaseException | None:
+        """Raises Overdue after MAX_HANDLER_SECONDS, also where there is no watchdog.
+
+        It counts short waits, so the time in which this process is stopped counts as only one.
+        """
+        waits = 0
+        while waits * ALARM_SECONDS < MAX_HANDLER_SECONDS:
+            try:
+                return self._yields.get(timeout=ALARM_SECONDS)
+            except Empty:
+                waits = 0 if self.is_debugged else waits + 1
+        raise Overdue
 
     def put(self, reply: Any) -> None:
         """Takes the reply for which node.sync_rpc waits in `get`."""
