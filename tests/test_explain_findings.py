@@ -46,6 +46,15 @@ def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
     assert not [*requests.unanswered(run)]
 
 
+def test_a_node_that_reads_nothing_is_told_with_the_time_of_its_last_read(tmp_path: Path) -> None:
+    request = Sent(0, "c9", "n0", 3 * SECOND, "cas", '{"msg_id": 5}', [3 * SECOND], 5)
+    timeout = Unanswered(4 * SECOND, 0, {"n0": Pipes(deaf_since=2 * SECOND)})
+    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
+    facts = Facts(unanswered=[timeout], interruption="cut short by SIGINT")
+    (finding,) = requests.unanswered(Record(given, tmp_path, [], Journal([request]), facts))
+    assert finding.text.endswith(" in time: n0 has read nothing from its stdin since 2.0 s")
+
+
 def by_time(message: Sent) -> int:
     return message.sent
 

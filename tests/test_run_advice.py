@@ -40,8 +40,9 @@ for line in sys.stdin:
 """
 LATE_START = "20"  # a seed with which n0 starts almost 40 ms after the others
 # Given operations are done even if a busy machine lets the time limit pass before they begin.
-ONE_ECHO = '[0 0 :echo "a"]'
-THREE_ECHOES = '[0 0 :echo "a"] [0 0 :echo "b"] [0 0 :echo "c"]'
+TWO_ECHOES = (
+    "--time-limit", "0.1", "--concurrency", "2", "--operations", '[0 0 :echo "a"] [0 1 :echo "b"]',
+)  # fmt: skip
 ECHOED = "but an echo must be the same as its request (wrong replies: "
 ODD = {  # a line of the node: the exit status, and parts of the last lines
     "pass": (0, ["Everything looks good!"]),
@@ -52,14 +53,14 @@ ODD = {  # a line of the node: the exit status, and parts of the last lines
     "text = json.dumps(reply, indent=1)": (1, ["Broken rule", "\nprint one message a line"]),
     "text = ''": (1, ["Broken rule: n0 printed an empty line on stdout\nremove the bare print()"]),
     "text = '\\nWarning: no x in /me/node.php on line 8'": (
-        1, ["n0 reported an error at /me/node.php:8: Warning: no x in /me/node.php on line 8\n"],
+        1, ["n0 reported ", " at /me/node.php:8: Warning: no x in /me/node.php on line 8\n"],
     ),
     "text = repr(reply)": (1, ["single quotes", "\nprint json.dumps(message)"]),
     "body['echo'] = float('nan'); text = json.dumps(reply)": (
         1, ["(NaN is not a finite number): {", "\nJSON has no NaN; where the workload asks"],
     ),
     "continue": (
-        1, ["cannot be valid: 1 of 1 got no reply within 5 s.\nThe reply that is wanted: {"],
+        1, ["cannot be valid: 2 of 2 got no reply within 5 s.\nThe reply that is wanted: {"],
     ),
     "reply['body']['in_reply_to'] = str(asked['msg_id']); text = json.dumps(reply)": (
         1, ["\n\nn0 sent c", " a message whose in_reply_to is ", " (an integer), the msg_id of"],
@@ -81,7 +82,7 @@ ODD = {  # a line of the node: the exit status, and parts of the last lines
     "reply['dest'] = 'c0'; text = json.dumps(reply)": (
         1, ["\na reply goes to the src of its request; c0 sent only the init\n"],
     ),
-    "if asked['msg_id'] == 3: reply['body'].update(type='error', code=11)\n"
+    "if asked.get('echo') == 'b': reply['body'].update(type='error', code=11)\n"
     "    text = json.dumps(reply)": (
         1, [" echo operations got an error, but none may.\n"],
     ),
@@ -98,9 +99,8 @@ ODD = {  # a line of the node: the exit status, and parts of the last lines
 @pytest.mark.parametrize("oddity", ODD)
 def test_an_odd_node_ends_in_a_sentence(oddity: str, tmp_path: Path) -> None:
     node = runnable(tmp_path / "node", NODE.format(python=sys.executable, oddity=oddity))
-    words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "1", "--time-limit", "0.1"]
-    operations = THREE_ECHOES if "== 3" in oddity else ONE_ECHO
-    status, out, _ = maelstrom(tmp_path, *words, "--operations", operations)
+    words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "1", *TWO_ECHOES]
+    status, out, _ = maelstrom(tmp_path, *words)
     wanted, parts = ODD[oddity]
     assert status == wanted, out
     for part in parts:
@@ -109,13 +109,14 @@ def test_an_odd_node_ends_in_a_sentence(oddity: str, tmp_path: Path) -> None:
 
 TALKING = """\
 #!{python}
-import json, sys, time
+import json, time
 
 def send(dest, type, **body):
     message = {{"src": me, "dest": dest, "body": {{"type": type, **body}}}}
     print(json.dumps(message), flush=True)
 
-for number, line in enumerate(sys.stdin):
+# Without a buffer, so that the next message stays in the pipe, where the bench can see it.
+for number, line in enumerate(open(0, "rb", buffering=0)):
     message = json.loads(line)
     me, src, asked = message["dest"], message["src"], message["body"]
     other = "n1" if me == "n0" else "n0"
@@ -143,8 +144,7 @@ def test_nodes_that_talk_in_an_odd_way_end_in_a_sentence(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(requests, "PIPE_LAG", 3 * SECOND)  # enough even on a busy machine
     node = runnable(tmp_path / "node", TALKING.format(python=sys.executable, oddity=oddity))
-    words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "2", "--time-limit", "0.1"]
-    bench.main([*words, "--operations", '[0 0 :echo "a"] [0 1 :echo "b"]'])
+    bench.main(["test", "-w", "echo", "--bin", str(node), "--node-count", "2", *TWO_ECHOES])
     out = capsys.readouterr().out
     for part in TALK[oddity]:
         assert part in out
@@ -153,8 +153,7 @@ def test_nodes_that_talk_in_an_odd_way_end_in_a_sentence(
 def test_a_node_without_node_py_is_told_where_it_is(tmp_path: Path) -> None:
     node = tmp_path / "echo"
     shutil.copy(ROOT / "tests" / "nodes" / "echo.py", node)
-    words = ["test", "-w", "echo", "--bin", str(node), "--time-limit", "0.1"]
-    words += ["--operations", ONE_ECHO]
+    words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "1", *TWO_ECHOES]
     status, out, _ = maelstrom(tmp_path, *words, PYTHONPATH="")
     assert status == 255 and f"or set PYTHONPATH={ROOT}\n" in out
     (advice,) = (line for line in out.splitlines() if "it needs node.py beside it" in line)
