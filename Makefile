@@ -15,8 +15,9 @@ SHA256 = 301ec71d6b12af0d765edb413f5cf5aa1046b5609bd4e31376a0b549548e5799
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "make %-10s %s\n", $$1, $$2 }' Makefile
 
-run:  ## run the tutorial's first test: one node, ten seconds
-	./maelstrom test -w lin-kv --bin raft.py --time-limit 10 --rate 10 --node-count 1 $(ARGS)
+run:  ## run three nodes under partitions for ten seconds
+	./maelstrom test -w lin-kv --bin raft.py --node-count 3 --concurrency 2n \
+	    --time-limit 10 --rate 30 --nemesis partition --nemesis-interval 1 $(ARGS)
 
 test: $(INSTALLED)  ## run the tests
 	.venv/bin/python -m pytest -n 3 --dist worksteal $(ARGS)
@@ -32,7 +33,7 @@ soak:  ## simulate many runs with faults, on all cores: make soak SEEDS=10000
 	PYTHONHASHSEED=0 PYTHONPATH=.:tests $(PYTHON) -m soak --seeds $(SEEDS) $(ARGS)
 
 bench:  ## measure throughput, latency and CPU: make bench ARGS='--against HEAD~5'
-	$(PYTHON) tests/bench.py $(ARGS)
+	PYTHONPATH=. $(PYTHON) tests/bench.py $(ARGS)
 
 maelstrom:  ## install the real Maelstrom in .maelstrom/ (it needs java)
 	mkdir -p .maelstrom

@@ -1,56 +1,65 @@
-"""A Maelstrom node: JSON lines on stdin and stdout, handlers, RPCs and timers.
+"""A Maelstrom node: JSON messages on stdin and stdout, handlers, RPCs and timers.
 
-    from node import Node
     node = Node()
-    @node.on("echo")
-    def echo(msg):
-        node.reply(msg, {"type": "echo_ok", "echo": msg["body"]["echo"]})
+    node.on("echo", lambda msg: node.reply(msg, {"type": "echo_ok", "echo": msg["body"]["echo"]}))
     node.main()
 
-It mirrors the tutorial's node.rb. A *turn* handles all messages that have arrived, in order, then
-runs the drained handlers, then writes all messages that were sent. So a node can save its state in
-a drained handler, before any message leaves that depends on it. Timers take turns on another
-thread. Handlers never run at the same time, except those that are registered as blocking."""
+This is the tutorial's node.rb, with one difference. Ruby starts a thread for each message; this
+node works in *turns*. A turn takes the node's lock, handles the messages that have arrived (on the
+main thread) or the timers that are due (on the timer thread), calls the `on_drained` handlers, and
+only then writes what was sent. So a node can save its state before anybody hears about it.
+"""
 
 from __future__ import annotations
 
-import contextlib
-import gc
-import heapq
 import inspect
 import itertools
 import json
 import math
 import os
-import re
 import sys
 import threading
 import time
 import traceback
+from bisect import bisect, insort
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from queue import SimpleQueue
 from random import Random
 from typing import Any, NoReturn, TypeVar, overload
 
-Body = dict[str, Any]
-Message = dict[str, Any]
+Body = dict[str, Any]  # {"type": "read", "msg_id": 1, ...}
+Message = dict[str, Any]  # {"src": "c1", "dest": "n1", "body": {...}}
 Handler = Callable[[Message], object]
 Action = Callable[[], object]
-_quote = json.encoder.encode_basestring_ascii
 AnyHandler = TypeVar("AnyHandler", bound=Handler)
 
-STDIN, STDOUT, STDERR = 0, 1, 2
-PIPE = 1 << 16  # bytes in a full pipe
-RPC_TIMEOUT = 0.8  # seconds; the client that asked waits at least 1 s, so it can still be told
+RPC_TIMEOUT = 0.8  # seconds; leaves time to reply to a client, which waits at least 1 s
+MAX_EARLY_MESSAGES = 100_000  # buffered before init; the oldest are dropped
 
 
 def _error(code: int) -> staticmethod[[str], RPCError]:
+    """Returns a constructor for errors with this code."""
     return staticmethod(lambda text: RPCError(code, text))
 
 
 class RPCError(Exception):
-    """Raised by a handler to refuse a request: Maelstrom's doc/protocol.md, "Errors"."""
+    """An error reply (Maelstrom's doc/protocol.md). A handler raises it to reject a request."""
+
+    # Indefinite errors: the request may have taken effect.
+    timeout = _error(0)
+    crash = _error(13)
+    # Definite errors: it has not, and never will.
+    node_not_found = _error(1)
+    not_supported = _error(10)
+    temporarily_unavailable = _error(11)
+    malformed_request = _error(12)
+    abort = _error(14)
+    key_does_not_exist = _error(20)
+    key_already_exists = _error(21)
+    precondition_failed = _error(22)
+    txn_conflict = _error(30)
 
     def __init__(self, code: int, text: str) -> None:
         self.code, self.text = code, text
@@ -59,384 +68,353 @@ class RPCError(Exception):
         return f"error {self.code}: {self.text}"
 
     def to_json(self) -> Body:
+        """Returns the body of the reply."""
         return {"type": "error", "code": self.code, "text": self.text}
-
-    timeout = _error(0)  # the request was not done in time
-    node_not_found = _error(1)
-    not_supported = _error(10)  # this node has no handler for the request's type
-    temporarily_unavailable = _error(11)  # the request cannot be served now
-    malformed_request = _error(12)  # a field is missing, or has the wrong type
-    crash = _error(13)  # the handler failed
-    abort = _error(14)  # the request was given up
-    key_does_not_exist = _error(20)
-    key_already_exists = _error(21)
-    precondition_failed = _error(22)  # a cas found another value
-    txn_conflict = _error(30)  # another transaction was in the way
-
-
-class Timer:
-    """A call that is due at a moment. `cancel()` prevents it, and ends an `every`."""
-
-    def __init__(self, deadline: float, action: Action | None, period: float | None = None) -> None:
-        if not math.isfinite(deadline):
-            raise ValueError(f"a timer cannot be due at {deadline} seconds")
-        self.deadline, self.action, self.period = deadline, action, period
-
-    def cancel(self) -> None:
-        self.action = None
 
 
 class Node:
-    """A node; node_id and node_ids are empty until init came. main() gives it stdin and stdout."""
+    """One node of a cluster. Register handlers and timers, then call `main`."""
 
     def __init__(self) -> None:
-        self.node_id = self._head = ""  # _head: the beginning of each line that is sent
-        self.node_ids, self.other_node_ids = list[str](), list[str]()
-        self.random = Random()  # the node's source of randomness; a simulation seeds it
-        self._stdout = STDOUT
-        self._early: deque[Message] | None = deque(maxlen=100_000)  # before init; None after it
-        self._handlers: dict[str, Handler] = {"init": self._init}
-        self._init_handlers, self._drained_handlers = deque[Action](), list[Action]()
-        self._callbacks: dict[tuple[str, int], tuple[Handler, Handler, Timer]] = {}
-        # Ids begin at the clock, so a late reply from before a restart matches no new request.
+        self.node_id = ""  # the three ids are set by the init message
+        self.node_ids: list[str] = []
+        self.other_node_ids: list[str] = []
+        self.lock = threading.RLock()  # held during each turn, so never wait while holding it
+        self.random = Random()  # a simulation seeds it
+        # Ids start at the clock, so that a reply from before a restart matches no new request.
         self._msg_ids = itertools.count(1 + int(self.now() * 1e6))
-        self._timers: list[tuple[float, int, Timer]] = []  # a heap by deadline
-        self._timers_made = itertools.count()  # orders timers with the same deadline
-        self._timers_limit = 0  # a longer heap is rid of cancelled timers
-        self._woken = threading.Event()  # wakes the timer thread
-        self._lock = threading.RLock()  # held during a turn
-        self._turn_of: int | None = None  # the thread whose turn it is
-        self._outbox: list[str] = []  # lines sent in this turn
-        self._queue: deque[Action] = deque()  # calls of other threads, for the next turn
+        self._handlers: dict[str, Handler] = {"init": self._init}
+        self._callbacks: dict[tuple[str, int], Handler] = {}  # by (dest, msg_id) of the request
+        self._init_handlers: deque[Action] = deque()
+        self._drained_handlers: list[Action] = []
+        self._early: deque[Message] | None = deque(maxlen=MAX_EARLY_MESSAGES)  # None after init
+        self._timers: list[Timer] = []  # sorted by deadline
+        self._turn_thread: int | None = None  # the thread that is taking a turn
+        self._outbox: list[str] = []  # the lines that this turn has sent
+        self._deferred: deque[Action] = deque()  # calls from other threads, for the next turn
+        self._wakeup = threading.Event()  # wakes the timer thread
+
+    # The methods of node.rb
+
+    def log(self, text: str) -> None:
+        """Writes a line to stderr, which Maelstrom saves in node-logs/."""
+        with suppress(OSError, ValueError):  # stderr is closed
+            sys.stderr.write(text + "\n")
 
     @overload
     def on(self, type: str, handler: AnyHandler, *, blocking: bool = False) -> AnyHandler: ...
     @overload
     def on(self, type: str, *, blocking: bool = False) -> Callable[[AnyHandler], AnyHandler]: ...
     def on(self, type: str, handler: Any = None, *, blocking: bool = False) -> Any:
-        """Calls handler(msg) for each request of this type; a type has one handler.
+        """Registers handler(msg) for requests of this type. Also a decorator: `@node.on("read")`.
 
-        `@node.on(type)` decorates a handler. A blocking handler may wait, for each of its calls has
-        a thread of its own.
+        Only a `blocking` handler may wait: it runs outside the turns, on a thread of its own.
         """
         if not isinstance(type, str):
             raise TypeError('write @node.on("type"), with the type of the requests to handle')
         if inspect.iscoroutinefunction(handler):
             raise TypeError(f"the handler of {type!r} must be a plain def, not an async def")
-        if handler is None:
-            return lambda function: self.on(type, function, blocking=blocking)
         if type in self._handlers:
             raise ValueError(f"{type!r} already has a handler")
-        self._handlers[type] = handler
+        if handler is None:
+            return lambda function: self.on(type, function, blocking=blocking)
         if blocking:
-            self._handlers[type] = lambda msg: self._start_thread(lambda: self._serve(msg, handler))
+            self._handlers[type] = lambda msg: self._start_thread(lambda: self._serve(handler, msg))
+        else:
+            self._handlers[type] = handler
         return handler
 
-    def on_init(self, handler: Action) -> None:
-        """Calls handler() once, as soon as node_id and node_ids are known. Then init_ok leaves."""
-        self._init_handlers.append(handler)
-
-    def on_drained(self, handler: Action) -> None:
-        """Calls handler() at the end of each turn, before its output leaves.
-
-        If the handler raises, the node ends, and no output of the turn leaves.
-        """
-        self._drained_handlers.append(handler)
-
     def every(self, seconds: float, action: Action) -> Timer:
-        """Calls action() repeatedly, `seconds` after its last call; not before init."""
+        """Calls action() periodically, `seconds` after its previous call, but not before init."""
         return self.after(seconds, action, period=seconds)
 
-    def after(self, seconds: float, action: Action, period: float | None = None) -> Timer:
-        """Calls action() `seconds` from now, in another turn; not before init."""
-        timer = Timer(self.now() + seconds, action, period)
-        self._in_turn(self._add_timer, timer)
-        return timer
-
-    def log(self, text: str) -> None:
-        """Writes a line to stderr, which Maelstrom keeps in node-logs/."""
-        with contextlib.suppress(OSError, ValueError):  # stderr is closed
-            sys.stderr.write(text + "\n")
-
     def send(self, dest: str, body: Body) -> None:
-        """Sends a message when the turn ends. TypeError or ValueError if body is not JSON."""
-        self._in_turn(self._outbox.append, self._line(dest, encode(body)))
-
-    def broadcast(self, body: Body, dests: Iterable[str] | None = None) -> None:
-        """Sends a message to every other node, or to these."""
-        text = encode(body)
-        for dest in self.other_node_ids if dests is None else dests:
-            self._in_turn(self._outbox.append, self._line(dest, text))
+        """Sends a message when the turn ends. Raises TypeError or ValueError if it is not JSON."""
+        self._in_turn(self._outbox.append, self._format(dest, body))
 
     def reply(self, request: Message, body: Body) -> None:
-        """Answers a request. A message without a msg_id gets no reply: nobody waits for one."""
+        """Replies to a request, unless it has no usable msg_id or this node has no id yet."""
         msg_id = request["body"].get("msg_id")
-        if isinstance(msg_id, (int, str, float)) and self.node_id:
+        if isinstance(msg_id, (int, float, str)) and self.node_id:
             self.send(request["src"], {**body, "in_reply_to": msg_id})
 
-    def rpc(self, dest: str, body: Body, callback: Handler, timeout: float = RPC_TIMEOUT,
-            on_timeout: Action = lambda: None,
-            on_error: Handler | None = None) -> None:  # fmt: skip
-        """Sends a request and calls callback(reply), or on_timeout() after `timeout` seconds.
+    def rpc(
+        self,
+        dest: str,
+        body: Body,
+        callback: Handler,
+        timeout: float = RPC_TIMEOUT,
+        on_timeout: Action = lambda: None,
+        on_error: Handler | None = None,
+    ) -> None:
+        """Sends a request, and calls callback(reply), or on_timeout() after `timeout` seconds.
 
-        As in the tutorial, the reply may be an error, of the type "error". An `on_error` takes
-        errors in the callback's place.
+        An error reply goes to on_error(reply) if that is given, and otherwise to the callback.
         """
-        asked = dest, next(self._msg_ids)
-        line = self._line(dest, encode({**body, "msg_id": asked[1]}))
+        msg_id = next(self._msg_ids)
+        line = self._format(dest, {**body, "msg_id": msg_id})
 
-        def give_up() -> object:
-            del self._callbacks[asked]
-            return on_timeout()
+        def on_reply(reply: Message) -> None:
+            timer.cancel()
+            is_error = reply["body"].get("type") == "error"
+            (on_error if on_error and is_error else callback)(reply)
+
+        def give_up() -> None:
+            del self._callbacks[dest, msg_id]
+            on_timeout()
 
         timer = Timer(self.now() + timeout, give_up)
-        self._callbacks[asked] = callback, on_error or callback, timer  # before the line leaves
-        self._in_turn(self._add_timer, timer)
+        self._callbacks[dest, msg_id] = on_reply
+        self._in_turn(self._schedule, timer)
         self._in_turn(self._outbox.append, line)
 
     def brpc(self, body: Body, callback: Handler, timeout: float = RPC_TIMEOUT) -> None:
-        """Sends a request to every other node; calls callback(reply) for each reply."""
+        """Sends a request to every other node, and calls callback(reply) for each reply."""
         for node_id in self.other_node_ids:
             self.rpc(node_id, body, callback, timeout)
 
     def sync_rpc(self, dest: str, body: Body, timeout: float = RPC_TIMEOUT) -> Body:
-        """Sends a request, returns the reply's body. RPCError for an error or a time-out."""
-        if self._turn_of == threading.get_ident():
+        """Sends a request and returns the reply's body. Raises RPCError on an error or timeout."""
+        if self._turn_thread == threading.get_ident():
             raise RuntimeError("sync_rpc would block the node: use @node.on(..., blocking=True)")
         replies = self._make_queue()
-        late = RPCError.timeout(f"no reply from {dest} within {timeout} s").to_json()
-        self.rpc(dest, body, replies.put, timeout, lambda: replies.put({"body": late}))
-        if (answer := replies.get()["body"]).get("type") == "error":
-            raise RPCError(answer.get("code", 13), answer.get("text", ""))
-        return answer  # type: ignore[no-any-return]
+        timed_out = RPCError.timeout(f"no reply from {dest} within {timeout} s").to_json()
+        self.rpc(dest, body, replies.put, timeout, lambda: replies.put({"body": timed_out}))
+        reply: Body = replies.get()["body"]
+        if reply.get("type") == "error":
+            raise RPCError(reply.get("code", 13), reply.get("text", ""))
+        return reply
 
     def main(self) -> None:
-        """Runs the node until stdin closes. Blocking handlers that still run are given up.
-
-        From here on stdout is for messages alone: print(), logging and child processes write to
-        stderr. Before, print() writes to stdout, where Maelstrom takes each line for a message.
-        """
-        self._stdout = self._take_stdout()
+        """Handles messages until stdin closes. From now on, print() writes to stderr."""
+        sys.stdout.flush()
+        self._stdout = os.dup(1)  # for messages only
+        os.dup2(2, 1)  # loggers and child processes write to stderr too
+        sys.stdout = sys.stderr
         self.on_init(lambda: self._start_thread(self._run_timers))
-        gc.freeze()  # garbage collections of long-lived objects would cost a store 15 %
-        gc.set_threshold(50_000, 20, 100)
-        unfinished: list[bytes] = []  # parts of a line that has not ended yet
-        with contextlib.suppress(KeyboardInterrupt):
-            while chunk := os.read(STDIN, PIPE):
-                lines, newline, rest = chunk.rpartition(b"\n")
-                if newline:
-                    self._turn(self._receive, b"".join([*unfinished, lines]))
-                unfinished = [rest] if newline else [*unfinished, rest]
-            self._turn(self._receive, b"".join(unfinished))
+        unread = bytearray()
+        with suppress(KeyboardInterrupt):
+            while chunk := os.read(0, 65_536):
+                unread += chunk
+                if b"\n" in chunk:
+                    lines, _, unread = unread.rpartition(b"\n")
+                    self._turn(self._receive, lines)
+            self._turn(self._receive, unread)  # the last line may lack its newline
         if self._early:
-            self.log("no init came, which must be the first message, so nothing was answered")
+            self.log("stdin closed before an init message arrived, so no request was handled")
 
-    # These methods touch the world. A simulation replaces only them, and calls turns itself.
+    # Additions to node.rb
+
+    def broadcast(self, body: Body, dests: Iterable[str] | None = None) -> None:
+        """Sends a message to these nodes; by default to every other node."""
+        for dest in self.other_node_ids if dests is None else dests:
+            self.send(dest, body)
+
+    def after(self, seconds: float, action: Action, period: float | None = None) -> Timer:
+        """Calls action() in a later turn, `seconds` from now, but not before init."""
+        timer = Timer(self.now() + seconds, action, period)
+        self._in_turn(self._schedule, timer)
+        return timer
+
+    def on_init(self, handler: Action) -> None:
+        """Calls handler() once, when the node ids are known and before init_ok is sent."""
+        self._init_handlers.append(handler)
+
+    def on_drained(self, handler: Action) -> None:
+        """Calls handler() before each turn's output is written. If it raises, the node exits."""
+        self._drained_handlers.append(handler)
+
     def now(self) -> float:
-        """Seconds on a clock that never goes back."""
+        """Returns seconds on a monotonic clock."""
         return time.monotonic()
 
-    def _take_stdout(self) -> int:
-        """Returns stdout as a file for messages alone. Its old name leads to stderr."""
-        sys.stdout.flush()  # each early print shows, however Python buffers
-        stdout = os.dup(STDOUT)
-        os.dup2(STDERR, STDOUT)
-        sys.stdout = sys.stderr
-        return stdout
+    # Messages
 
-    def _write(self, data: bytes) -> None:
-        with contextlib.suppress(BrokenPipeError):  # stdin will end, too
-            while data:
-                data = data[os.write(self._stdout, data) :]
+    def _format(self, dest: str, body: Body) -> str:
+        if not self.node_id:
+            raise RuntimeError("a node cannot send before init: it has no id yet")
+        return encode({"src": self.node_id, "dest": dest, "body": body}) + "\n"
 
-    def _make_queue(self) -> SimpleQueue[Message]:
-        """Makes the queue in which sync_rpc waits for a reply."""
-        return SimpleQueue()
+    def _receive(self, lines: bytes) -> None:
+        for line in filter(bytes.strip, bytes(lines).split(b"\n")):
+            try:
+                msg = parse_msg(line)
+            except (ValueError, RecursionError) as error:
+                self.log(f"skipped a malformed message: {error!s:.200}: {line[:200]!r}")
+            else:
+                self._handle(msg)
 
-    def _start_thread(self, action: Action) -> None:
-        threading.Thread(target=action, daemon=True).start()
+    def _handle(self, msg: Message) -> None:
+        """Passes a request to its handler, or a reply to its callback."""
+        in_reply_to = msg["body"].get("in_reply_to")
+        if self._early is not None and msg["body"].get("type") != "init":
+            self._early.append(msg)  # another node may have been initialized first
+        elif in_reply_to is None:
+            self._serve(self._dispatch, msg)
+        elif type(in_reply_to) is int and (msg["src"], in_reply_to) in self._callbacks:
+            self._call_logging_errors(self._callbacks.pop((msg["src"], in_reply_to)), msg)
 
-    def _end(self, error: BaseException) -> NoReturn:
-        """Ends the node. If it went on, it might send what is not true."""
-        if isinstance(error, KeyboardInterrupt):
-            raise error
-        if type(getattr(error, "code", None)) is str:  # sys.exit(text): the text says it all
-            self.log(str(error))
-        else:
-            self.log("".join(traceback.format_exception(error)) + f"{self.node_id or 'the node'} "
-                     "ends, and drops the output of this turn")  # fmt: skip
-        os._exit(1)
+    def _dispatch(self, msg: Message) -> object:
+        kind, msg_id = msg["body"].get("type"), msg["body"].get("msg_id", 0)
+        if type(kind) is not str or type(msg_id) is not int:
+            raise RPCError.malformed_request("type must be a string and msg_id an integer")
+        if kind not in self._handlers:
+            raise RPCError.not_supported(f"{self.node_id} has no handler for {kind!r:.100}")
+        return self._handlers[kind](msg)
+
+    def _serve(self, handler: Handler, msg: Message) -> None:
+        """Calls a request's handler, and turns an exception into an error reply."""
+        try:
+            if isinstance(handler(msg), dict):
+                kind = msg["body"]["type"]
+                self.log(f"the handler of {kind!r} returned a dict; send it with node.reply")
+        except RPCError as error:
+            if "msg_id" not in msg["body"] or not self.node_id:  # there will be no reply
+                self.log(str(error))
+            self._call_logging_errors(self.reply, msg, error.to_json())
+        except Exception as error:
+            self.log(traceback.format_exc())
+            crash = RPCError.crash(f"the handler failed: {type(error).__name__}: {error}")
+            self._call_logging_errors(self.reply, msg, crash.to_json())
+        except BaseException as error:  # a blocking handler's thread would swallow sys.exit()
+            self._exit(error)
+
+    def _call_logging_errors(self, action: Callable[..., object], *args: Any) -> None:
+        try:
+            action(*args)
+        except Exception:
+            self.log(traceback.format_exc())
+
+    def _init(self, msg: Message) -> None:
+        node_id, node_ids = msg["body"].get("node_id"), msg["body"].get("node_ids")
+        are_strings = isinstance(node_ids, list) and all(isinstance(id, str) for id in node_ids)
+        if not (are_strings and node_id and node_id in node_ids):
+            raise RPCError.malformed_request("node_ids must be strings, node_id one of them")
+        if self.node_id and (node_id, node_ids) != (self.node_id, self.node_ids):
+            raise RPCError.malformed_request(f"this is {self.node_id} of {self.node_ids} already")
+        self.node_id, self.node_ids = node_id, node_ids
+        self.other_node_ids = [other for other in node_ids if other != node_id]
+        while self._init_handlers:
+            self._init_handlers.popleft()()
+        if "msg_id" not in msg["body"]:
+            self.log("this init has no msg_id, so it gets no reply")
+        self.reply(msg, {"type": "init_ok"})
+        early, self._early = self._early or (), None
+        for message in early:
+            self._handle(message)
+
+    # Turns
 
     def _turn(self, action: Callable[..., object], *args: Any) -> None:
-        """Takes a turn on this thread: the action, the drained handlers, one write."""
-        with self._lock:
-            self._turn_of = threading.get_ident()
+        """Takes a turn: deferred calls, action(*args), the drained handlers, and the output."""
+        with self.lock:
+            self._turn_thread = threading.get_ident()
             try:
-                while self._queue:
-                    self._queue.popleft()()
+                while self._deferred:
+                    self._deferred.popleft()()
                 action(*args)
                 for handler in self._drained_handlers:
                     handler()
                 self._write("".join(self._outbox).encode())
                 self._outbox.clear()
             except BaseException as error:
-                self._end(error)
+                self._exit(error)
             finally:
-                self._turn_of = None
+                self._turn_thread = None
 
     def _in_turn(self, action: Callable[..., object], *args: Any) -> None:
-        """Calls action(*args): now on the thread whose turn it is, else in the next turn."""
-        if self._turn_of == threading.get_ident():
+        """Calls action(*args) now if this thread is taking a turn, and otherwise in the next turn.
+
+        Waiting for the lock instead could deadlock: the turn may need a lock that the caller holds.
+        """
+        if self._turn_thread == threading.get_ident():
             action(*args)
         else:
-            self._queue.append(lambda: action(*args))
-            self._woken.set()
+            self._deferred.append(lambda: action(*args))
+            self._wakeup.set()
 
-    def _attempt(self, action: Callable[..., object], *args: Any) -> None:
-        try:
-            action(*args)
-        except Exception:  # no request to answer: the log is all that can tell
-            self.log(traceback.format_exc())
+    def _schedule(self, timer: Timer) -> None:
+        insort(self._timers, timer, key=lambda timer: timer.deadline)
+        if self._timers[0] is timer:
+            self._wakeup.set()
 
-    def _line(self, dest: str, body: str) -> str:
-        if not self._head:
-            raise RuntimeError("a node cannot send before init: it has no id yet")
-        return f'{self._head}{_quote(dest)},"body":{body}}}\n'
-
-    def _receive(self, data: bytes) -> None:
-        """Handles lines: parsed all at once or, if one is no message, one by one."""
-        lines = data.split(b"\n")
-        try:
-            messages = _decode(f"[{data.decode()}]".replace("\n", ",\n"))
-            if len(messages) != len(lines):
-                raise TypeError("a line must be one JSON object")
-            for msg in messages:
-                if msg["src"].__class__ is not str or msg["body"].__class__ is not dict:
-                    raise TypeError("src must be a string and body an object")
-        except (ValueError, LookupError, TypeError, RecursionError) as error:
-            if len(lines) > 1:
-                for line in lines:
-                    self._receive(line)
-            elif data.strip():
-                self.log(f"skipped a line that is no message: {error!r:.200} in {data[:200]!r}")
-                if not isinstance(error, (json.JSONDecodeError, TypeError, LookupError)):
-                    self._refuse(data, error)
-        else:
-            for msg in messages:
-                self._handle(msg)
-
-    def _refuse(self, line: bytes, error: Exception) -> None:
-        """Tells a client that its request cannot be read, if the line still shows who asked."""
-        src = re.search(rb'"src": ?"(\w+)"', line)
-        msg_id = re.search(rb'"msg_id": ?(\d{1,18})[,}]', line)
-        if src and msg_id and self.node_id and b'"in_reply_to"' not in line:
-            body = RPCError.malformed_request(str(error)).to_json()
-            self.send(src[1].decode(), {**body, "in_reply_to": int(msg_id[1])})
-
-    def _handle(self, msg: Message) -> None:
-        reply_to = msg["body"].get("in_reply_to")
-        if self._early is not None and msg["body"].get("type") != "init":
-            self._early.append(msg)
-        elif reply_to is None:
-            self._serve(msg)
-        elif type(reply_to) is int and (msg["src"], reply_to) in self._callbacks:  # True == 1
-            callback, on_error, timer = self._callbacks.pop((msg["src"], reply_to))
-            timer.cancel()
-            self._attempt(on_error if msg["body"].get("type") == "error" else callback, msg)
-
-    def _serve(self, msg: Message, handler: Handler | None = None) -> None:
-        """Serves a request. If its handler raises, the answer is an error."""
-        try:
-            if handler is None:
-                type, msg_id = msg["body"].get("type"), msg["body"].get("msg_id", 0)
-                if type.__class__ is not str or msg_id.__class__ is not int:
-                    raise RPCError.malformed_request("type must be a string and msg_id an integer")
-                if (handler := self._handlers.get(type)) is None:
-                    raise RPCError.not_supported(f"{self.node_id} does not know {type!r:.100}")
-            if isinstance(handler(msg), dict):
-                type = msg["body"].get("type")
-                why = "returned a dict, which nobody sends; write node.reply(msg, {...})"
-                self.log(f"the handler of {type!r:.60} {why}")
-        except Exception as error:
-            if not isinstance(error, RPCError):
-                self.log(traceback.format_exc())
-                error = RPCError.crash(f"the handler failed: {error.__class__.__name__}: {error}")
-            elif "msg_id" not in msg["body"] or not self._head:  # no reply tells it
-                self.log(str(error))
-            self._attempt(self.reply, msg, error.to_json())
-        except BaseException as error:  # a blocking handler's thread would swallow it
-            self._end(error)
-
-    def _init(self, msg: Message) -> None:
-        node_id, node_ids = msg["body"].get("node_id"), msg["body"].get("node_ids")
-        strings = isinstance(node_ids, list) and all(isinstance(item, str) for item in node_ids)
-        if not strings or not node_id or node_id not in node_ids:
-            raise RPCError.malformed_request("node_ids must be strings, node_id one of them")
-        if self.node_id and (node_id, node_ids) != (self.node_id, self.node_ids):
-            raise RPCError.malformed_request(f"this is {self.node_id} of {self.node_ids} already")
-        self.node_id, self.node_ids = node_id, node_ids
-        self._head = f'{{"src":{_quote(node_id)},"dest":'
-        self.other_node_ids = [other for other in node_ids if other != node_id]
-        while self._init_handlers:
-            self._init_handlers.popleft()()
-        early, self._early = self._early or (), None
-        if "msg_id" not in msg["body"]:
-            self.log("this init has no msg_id, so it gets no reply")
-        self.reply(msg, {"type": "init_ok"})
-        for message in early:
-            self._handle(message)
-
-    def _add_timer(self, timer: Timer) -> None:
-        heapq.heappush(self._timers, (timer.deadline, next(self._timers_made), timer))
-        if self._timers[0][2] is timer:
-            self._woken.set()
-        if len(self._timers) > self._timers_limit:
-            self._timers = sorted(entry for entry in self._timers if entry[2].action)
-            self._timers_limit = 64 + 2 * len(self._timers)
-
-    def _next_due(self) -> float:
-        """The time of the next turn that timers or other threads need; inf for none."""
-        with self._lock:
-            while self._timers and not self._timers[0][2].action:
-                heapq.heappop(self._timers)
-            return -math.inf if self._queue else self._timers[0][0] if self._timers else math.inf
+    def _next_turn_at(self) -> float:
+        """Returns when the timer thread has work to do; inf for never."""
+        with self.lock:
+            while self._timers and not self._timers[0].action:
+                del self._timers[0]  # cancelled
+            deadline = self._timers[0].deadline if self._timers else math.inf
+            return -math.inf if self._deferred else deadline
 
     def _run_timers(self) -> None:
         while True:
-            if (wait := self._next_due() - self.now()) <= 0:
-                self._turn(self._run_due)
-            elif self._woken.wait(min(wait, threading.TIMEOUT_MAX)):
-                self._woken.clear()
+            if (delay := self._next_turn_at() - self.now()) <= 0:
+                self._turn(self._run_due_timers)
+            elif self._wakeup.wait(min(delay, threading.TIMEOUT_MAX)):
+                self._wakeup.clear()
 
-    def _run_due(self) -> None:
-        """Runs due timers. A timer that is made meanwhile waits for the next turn."""
-        now, due = self.now(), []
-        while self._timers and self._timers[0][0] <= now:
-            due.append(heapq.heappop(self._timers)[2])
+    def _run_due_timers(self) -> None:
+        count = bisect(self._timers, self.now(), key=lambda timer: timer.deadline)
+        due, self._timers = self._timers[:count], self._timers[count:]
         for timer in due:
             if timer.action:
-                self._attempt(timer.action)
-            if timer.action and timer.period is not None:
+                self._call_logging_errors(timer.action)
+            if timer.action and timer.period is not None:  # the action may have cancelled it
                 timer.deadline = self.now() + timer.period
-                self._add_timer(timer)
+                self._schedule(timer)
+
+    # The operating system. A simulation overrides these methods, `now`, `log` and `main`.
+
+    def _write(self, data: bytes) -> None:
+        with suppress(BrokenPipeError):  # stdin is about to close too
+            while data:
+                data = data[os.write(self._stdout, data) :]
+
+    def _make_queue(self) -> SimpleQueue[Message]:
+        return SimpleQueue()
+
+    def _start_thread(self, action: Action) -> None:
+        threading.Thread(target=action, daemon=True).start()
+
+    def _exit(self, error: BaseException) -> NoReturn:
+        """Exits without writing this turn's output, which may depend on state that is not saved."""
+        if isinstance(error, KeyboardInterrupt):
+            raise error
+        if isinstance(error, SystemExit) and isinstance(error.code, str):
+            self.log(error.code)
+        else:
+            self.log("".join(traceback.format_exception(error)) + "exiting; this turn sent nothing")
+        os._exit(1)
 
 
-def _finite(text: str) -> float:
-    if math.isfinite(number := float(text)):
-        return number
-    raise ValueError(f"a number is out of range: {text[:20]}")
+class Timer:
+    """A scheduled call, returned by `Node.after` and `Node.every`. Times are in seconds."""
+
+    def __init__(self, deadline: float, action: Action, period: float | None = None) -> None:
+        if not math.isfinite(deadline):
+            raise ValueError(f"a timer cannot be due at {deadline} seconds")
+        self.deadline, self.period = deadline, period
+        self.action: Action | None = action  # None once cancelled
+
+    def cancel(self) -> None:
+        """Prevents any further call."""
+        self.action = None
 
 
-def _make_encoder() -> Callable[[Any], str]:
-    """Makes the json module's C encoder once, if it can be had; else a plain one."""
-    plain = json.JSONEncoder(separators=(",", ":"), allow_nan=False)
-    with contextlib.suppress(Exception):
-        make = getattr(json.encoder, "c_make_encoder")  # noqa: B009 (not in its stubs)
-        chunks = make(None, plain.default, _quote, None, ":", ",", False, False, False)
-        if "".join(chunks({"a": [1.5, None, "\n"]}, 0)) == '{"a":[1.5,null,"\\n"]}':
-            return lambda value: "".join(chunks(value, 0))
-    return plain.encode
+def parse_msg(line: bytes) -> Message:
+    """Parses a line of stdin. Raises ValueError if it is not a message."""
+    msg: Message = _decode(line.decode())
+    if type(msg) is dict and type(msg.get("src")) is str and type(msg.get("body")) is dict:
+        return msg
+    raise ValueError("expected an object with a string src and an object body")
 
 
-encode = _make_encoder()
-_decode = json.JSONDecoder(parse_float=_finite, parse_constant=_finite).decode
+def _parse_finite(text: str) -> float:
+    """Rejects NaN and Infinity, which Python would parse but JSON cannot express."""
+    if not math.isfinite(number := float(text)):
+        raise ValueError(f"a number is out of range: {text[:20]}")
+    return number
+
+
+encode = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False).encode
+_decode = json.JSONDecoder(parse_float=_parse_finite, parse_constant=_parse_finite).decode

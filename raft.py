@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """A linearizable key-value store for Maelstrom, on any number of nodes.
 
-    ./maelstrom test -w lin-kv --bin raft.py --time-limit 10 --rate 10 --node-count 3
+    ./maelstrom test -w lin-kv --bin raft.py --time-limit 10 --node-count 3 --concurrency 2n
 
 This is Maelstrom's Raft tutorial in Python, in the order in which it grows: the state machine,
 `Map`; a server that applies operations to it, `Server`; the log that servers agree on, `Log`; and
@@ -12,7 +12,7 @@ A node works in turns. A turn handles the messages that have arrived, or the tim
 Outgoing messages are held until `Raft.end_turn` has run.
 
 Limits:
-- The set of nodes is fixed. A killed node needs a --data-dir, or it has forgotten its vote and log.
+- The set of nodes is fixed. A node that is killed without a --data-dir forgets its vote and log.
 - A request may be at most 100 kB. A client must wait for the reply before it sends the next
   one, and must send none twice. Otherwise a request may get no answer, or a wrong one.
 - Each test needs a new --data-dir. Its clients have the names of the last test's clients, so their
@@ -26,16 +26,16 @@ Limits:
 
 from __future__ import annotations
 
+import gc
 import json
 import marshal
 import math
 import os
 import sqlite3
-import threading
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from bisect import bisect_left
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -47,12 +47,15 @@ from node import Body, Message, Node, RPCError, encode
 class Map:
     """The state machine: an immutable map from keys to values."""
 
-    def __init__(self, map: dict[Any, Any] | None = None) -> None:
-        self.map = map or {}
+    def __init__(self, map: Mapping[Any, Any] | None = None) -> None:
+        self.map = map if isinstance(map, Trie) else Trie() | (map or {})
 
     def apply(self, op: Body) -> tuple[Map, Body]:
-        """The map after an operation such as {"type": "read", "key": 1}, and the answer."""
-        k = op["key"]
+        """Applies an operation, such as {"type": "write", "key": 1, "value": 2}.
+
+        Returns the resulting Map and the body of the reply. This Map does not change.
+        """
+        k = op.get("key")
         match op["type"]:
             case "read":
                 if k in self.map:
@@ -60,81 +63,57 @@ class Map:
                 else:
                     return self, RPCError.key_does_not_exist("not found").to_json()
             case "write":
-                return self.merge({k: op["value"]}), {"type": "write_ok"}
+                return Map(self.map | {k: op["value"]}), {"type": "write_ok"}
             case "cas":
                 if k in self.map:
                     if self.map[k] == op["from"]:
-                        return self.merge({k: op["to"]}), {"type": "cas_ok"}
+                        return Map(self.map | {k: op["to"]}), {"type": "cas_ok"}
                     else:
-                        text = f"expected {op['from']!s:.100}, but had {self.map[k]!s:.100}"
+                        text = f"expected {op['from']!r:.100}, but had {self.map[k]!r:.100}"
                         return self, RPCError.precondition_failed(text).to_json()
                 else:
                     return self, RPCError.key_does_not_exist("not found").to_json()
+            case "txn":  # not in the tutorial
+                return self.transact(op["txn"])
         raise RPCError.not_supported(f"no such operation: {op['type']}")
 
-    def merge(self, changes: dict[Any, Any]) -> Map:
-        """The map after these changes."""
-        return Map(self.map | changes)
+    def transact(self, txn: list[Any]) -> tuple[Map, Body]:
+        """Applies a list of ["r", key, null], ["w", key, value] and ["append", key, element].
+
+        Either all take effect, or the reply is an error and none does.
+        """
+        map, results = self.map, []
+        for f, k, v in txn:
+            if f == "r":
+                v = map.get(k)
+            elif f == "w":
+                map |= {k: v}
+            elif isinstance(old := map.get(k), list | None):
+                map |= {k: [*(old or []), v]}
+            else:
+                text = f"cannot append to key {k!r:.100}: its value {old!r:.100} is not a list"
+                return self, RPCError.malformed_request(text).to_json()
+            results.append([f, k, v])
+        return Map(map), {"type": "txn_ok", "txn": results}
 
 
 class Server:
-    """The server of the tutorial's first chapter. Each node has a map of its own."""
+    """The server of the tutorial's first chapter. Each node has a Map of its own."""
 
     def __init__(self, node: Node | None = None) -> None:
         self.node = node or Node()
-        self.lock = threading.RLock()  # as in the tutorial; node.py's turns would do
+        self.lock = self.node.lock  # re-entrant; the message and timer threads both take it
         self.state_machine = Map()
-        for type in ("read", "write", "cas"):
-            self.node.on(type, self.client_req)
+        self.node.on("read", self.client_req)
+        self.node.on("write", self.client_req)
+        self.node.on("cas", self.client_req)
 
     def client_req(self, msg: Message) -> None:
-        """Handles a client's RPC request: applies its body to the state, sends the response."""
+        """Applies a client's request to the state machine, and sends the reply."""
+        validate(msg["body"])
         with self.lock:
-            self.node.reply(msg, self.apply(msg["body"]))
-
-    def apply(self, op: Body) -> Body:
-        """Applies an operation. A malformed one changes nothing, and its answer is an error."""
-        try:
-            self.state_machine, res = self.state_machine.apply(op)
-        except RPCError as error:
-            res = error.to_json()
-        except KeyError as error:
-            res = RPCError.malformed_request(f"the field {error} is missing").to_json()
-        except (TypeError, ValueError) as error:
-            text = "a key must be a string or a number, and a txn a list of [function, key, value]"
-            res = RPCError.malformed_request(f"{text}: {error}").to_json()
-        return res
-
-
-class MutableMap(Map):
-    """A Map that changes in place, since Raft never needs an earlier version.
-
-    It also does transactions: lists of ["r", key, null], ["w", key, value], ["append", key, value].
-    """
-
-    def merge(self, changes: dict[Any, Any]) -> Map:
-        self.map.update(changes)
-        return self
-
-    def apply(self, op: Body) -> tuple[Map, Body]:
-        if op["type"] != "txn":
-            return super().apply(op)
-        changes, done = dict[Any, Any](), []
-        for f, k, v in op["txn"]:
-            old = changes.get(k, self.map.get(k))
-            match f:
-                case "r":
-                    v = old
-                case "w":
-                    changes[k] = v
-                case "append" if isinstance(old, list | None):
-                    changes[k] = [*(old or []), v]
-                case "append":
-                    raise RPCError.malformed_request(f"the value of key {k!r:.50} is no list")
-                case _:
-                    raise RPCError.malformed_request(f"{f!r:.50} is not r, w or append")
-            done.append([f, k, v])
-        return self.merge(changes), {"type": "txn_ok", "txn": done}
+            self.state_machine, res = self.state_machine.apply(msg["body"])
+            self.node.reply(msg, res)
 
 
 class Request(NamedTuple):
@@ -261,7 +240,7 @@ class Raft(Server):
     def __init__(self, node: Node | None = None, storage: Storage | None = None) -> None:
         super().__init__(node)
         self.node.on("txn", self.client_req)
-        self.state_machine, self.storage = MutableMap(), storage
+        self.storage = storage
 
         # Persistent state on all servers (figure 2)
         self.term = 0
@@ -302,6 +281,9 @@ class Raft(Server):
             stored = self.storage.open(self.node.node_id, self.node.node_ids)
             (self.term, self.voted_for, self.timeout), self.log, snapshot = stored
             self.restore(self.log.base, snapshot)
+            self.say(f"state is stored in {self.storage.path}")
+        else:
+            self.say("state is in memory only; use --data-dir to keep it across restarts")
         if self.term:
             self.promised_until = self.node.now() + self.timeout  # it may have heard a leader
         self.reset_election_deadline()
@@ -479,12 +461,7 @@ class Raft(Server):
             raise RPCError.temporarily_unavailable("there are too many requests")
         if "msg_id" not in body:
             raise RPCError.malformed_request("a request needs a msg_id")
-        size = len(marshal.dumps(body))
-        # Each level takes at least five bytes, so a short request cannot be too deep.
-        if size > MAX_SIZE or (size > 5 * MAX_NESTING and is_deeper_than(body, MAX_NESTING)):
-            text = f"it takes over {MAX_SIZE:,} bytes, or has lists nested over {MAX_NESTING} deep"
-            raise RPCError.malformed_request(text)
-        self.new_requests.append(Request(self.node.now(), msg["src"], body, size))
+        self.new_requests.append(Request(self.node.now(), msg["src"], body, validate(body)))
 
     def forward_new_requests(self) -> None:
         if self.leader and self.new_requests:
@@ -639,6 +616,12 @@ class Raft(Server):
                     self.answer_client(client, op, res)
         self.last_applied = self.commit_index
 
+    def apply(self, op: Body) -> Body:
+        """Applies an operation to the state machine, and returns the body of the reply."""
+        with self.lock:
+            self.state_machine, res = self.state_machine.apply(op)
+            return res
+
     def serve_reads(self) -> None:
         """Answers reads without the log, once an entry of this term is committed (section 8).
 
@@ -671,7 +654,7 @@ class Raft(Server):
     def restore(self, index: int, snapshot: Any) -> None:
         """Replaces the state by that after entry `index`."""
         items, sessions = snapshot
-        self.state_machine, self.sessions = MutableMap(dict(items)), dict(sessions)
+        self.state_machine, self.sessions = Map(dict(items)), dict(sessions)
         self.commit_index = self.last_applied = index
 
     def send_snapshot(self, node_id: str, follower: Follower) -> None:
@@ -779,6 +762,91 @@ class Storage:
             raise SystemExit(f"{self.path} cannot be used: {why}. {advice}") from None
 
 
+class Trie(Mapping[Any, Any]):
+    """An immutable dict. `trie | {key: value}` returns a new one, without copying all of it.
+
+    This is a hash trie. A node is either a leaf (a small dict) or a branch (a list of 32 nodes,
+    indexed by five bits of the key's hash). A write copies only the path to its leaf.
+    """
+
+    __slots__ = ("root",)
+
+    def __init__(self, root: Any = None) -> None:
+        self.root = root or {}
+
+    def leaf(self, key: Any) -> dict[Any, Any]:
+        """Returns the leaf in which this key belongs."""
+        node, bits = self.root, hash(key)
+        while type(node) is list:
+            node, bits = node[bits % 32], bits >> 5
+        return node
+
+    def __contains__(self, key: Any) -> bool:
+        return key in self.leaf(key)
+
+    def __getitem__(self, key: Any) -> Any:
+        return self.leaf(key)[key]
+
+    def __or__(self, changes: Mapping[Any, Any]) -> Trie:
+        top = [self.root]  # a parent for the root, which is replaced like any other node
+        for key, value in changes.items():
+            parent, slot, shift = top, 0, 0
+            parent[slot] = node = parent[slot].copy()
+            while type(node) is list:
+                parent, slot, shift = node, (hash(key) >> shift) % 32, shift + 5
+                parent[slot] = node = parent[slot].copy()
+            node[key] = value
+            if len(node) > 64 and shift < 64:  # split the leaf, unless the hash has no more bits
+                parent[slot] = branch = [dict[Any, Any]() for _ in range(32)]
+                for k, v in node.items():
+                    branch[(hash(k) >> shift) % 32][k] = v
+        return Trie(top[0])
+
+    def __iter__(self) -> Iterator[Any]:
+        """Yields the keys, in an order that differs between processes."""
+        nodes = [self.root]
+        while nodes:
+            if type(node := nodes.pop()) is list:
+                nodes += node
+            else:
+                yield from node
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+
+FIELDS = {"read": ["key"], "write": ["key", "value"], "cas": ["key", "from", "to"], "txn": ["txn"]}
+
+
+def validate(op: Body) -> int:
+    """Returns the size of a client's request in bytes. Raises error 12 if it is malformed."""
+    for field in FIELDS[op["type"]]:
+        if field not in op:
+            raise RPCError.malformed_request(f"the field '{field}' is missing")
+    size = len(marshal.dumps(op))
+    # Each level takes at least five bytes, so a short request cannot be too deep.
+    if size > MAX_SIZE or (size > 5 * MAX_NESTING and is_deeper_than(op, MAX_NESTING)):
+        text = f"it takes over {MAX_SIZE:,} bytes, or has lists nested over {MAX_NESTING} deep"
+        raise RPCError.malformed_request(text)
+    for key in txn_keys(op["txn"]) if op["type"] == "txn" else [op["key"]]:
+        if isinstance(key, (list, dict)):
+            raise RPCError.malformed_request(f"a key must be a string or a number: {key!r:.100}")
+    return size
+
+
+def txn_keys(txn: Any) -> Iterator[Any]:
+    """Yields the keys of a transaction. Raises error 12 if it is malformed."""
+    if not isinstance(txn, list):
+        raise RPCError.malformed_request(f"txn must be a list, not {txn!r:.100}")
+    for micro_op in txn:
+        match micro_op:
+            case ["r" | "w" | "append", key, _]:
+                yield key
+            case _:
+                text = f'expected ["r", "w" or "append", key, value], not {micro_op!r:.100}'
+                raise RPCError.malformed_request(text)
+
+
 def is_deeper_than(value: Any, levels: int) -> bool:
     """Whether the lists and objects in a value are nested deeper than so many levels."""
     parts = value.values() if value.__class__ is dict else value
@@ -788,10 +856,15 @@ def is_deeper_than(value: Any, levels: int) -> bool:
 
 def main() -> None:
     parser = ArgumentParser(description=__doc__, formatter_class=RawDescriptionHelpFormatter)
-    parser.add_argument("--unreplicated", action="store_true", help="run Server, not Raft")
-    parser.add_argument("--data-dir", help="a new folder for the state; default: in memory")
+    add = parser.add_argument
+    add("--unreplicated", action="store_true", help="run the tutorial's first chapter: no Raft")
+    add("--data-dir", help="folder for the node's files; default: $MAELSTROM_DATA_DIR, if set")
+    add("--in-memory", action="store_true", help="write no files, even if a folder is given")
+    parser.set_defaults(data_dir=os.environ.get("MAELSTROM_DATA_DIR") or None)
     args = parser.parse_args()
-    storage = Storage(args.data_dir) if args.data_dir is not None else None
+    # The log and the Map are many long-lived objects without cycles, so collect garbage rarely.
+    gc.set_threshold(50_000, 20, 100)
+    storage = None if args.in_memory or args.data_dir is None else Storage(args.data_dir)
     server = Server() if args.unreplicated else Raft(None, storage)
     server.node.main()
 

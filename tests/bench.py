@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """`make bench`: measures a lin-kv node: operations a second, latency, and CPU time an operation.
 
 The nodes are processes. Each client waits for the reply to its request before it sends the next
@@ -11,6 +10,7 @@ another commit in turns, so that other work on the machine slows down both. It n
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import math
 import os
@@ -22,8 +22,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
+from random import Random
 from statistics import median, quantiles
 from typing import Any, NamedTuple
+
+from raft import Map
 
 ROOT = Path(__file__).resolve().parents[1]
 WARM_UP = 0.3  # seconds between the first operation that is served and the measurement
@@ -154,6 +157,28 @@ def measure(binary: Path, options: argparse.Namespace) -> Figures:
             cluster.close()
 
 
+def map_write_us(state: Map, keys: int) -> float:
+    """Returns the CPU time, in microseconds, of a write to a random one of the first keys."""
+    rng, rounds = Random(1), []
+    gc.collect()
+    for _ in range(ROUNDS):
+        names = [f"key-{rng.randrange(keys)}" for _ in range(20_000)]
+        writes = [{"type": "write", "key": name, "value": 1} for name in names]
+        start = time.process_time()
+        for write in writes:
+            state, _ = state.apply(write)
+        rounds.append((time.process_time() - start) / len(writes) * 1e6)
+    return median(rounds)
+
+
+def measure_large_store(keys: int) -> None:
+    """Prints what a large Map costs."""
+    for size in (10, keys):
+        state = Map({f"key-{number}": number for number in range(size)})
+        few, any_key = map_write_us(state, 10), map_write_us(state, size)  # in cache, and not
+        print(f"{size:,} keys: a write takes {few:.1f} us to ten keys, {any_key:.1f} us to any key")
+
+
 def check_out(revision: str, folder: Path) -> Path:
     """Writes raft.py and node.py of a commit to a folder, and returns the path of raft.py."""
     for name in ("node.py", "raft.py"):
@@ -175,7 +200,10 @@ def main() -> None:
     add("--seconds", type=float, default=3, help="length of a measurement; default: %(default)s")
     add("--data-dir", metavar="DIR", help="let the nodes store their state below this folder")
     add("--against", metavar="REV", help="compare with the raft.py and node.py of this commit")
+    add("--keys", type=int, metavar="N", help="instead, measure a store with this many keys")
     options = parser.parse_args()
+    if options.keys:
+        return measure_large_store(options.keys)
     sides = {options.bin.name: options.bin.resolve()}
     with tempfile.TemporaryDirectory() as folder:
         if options.against:

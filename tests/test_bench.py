@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -12,7 +13,8 @@ ROOT = Path(__file__).resolve().parents[1]
 def test_the_benchmark_prints_a_row_of_figures(tmp_path: Path) -> None:
     words = ["--nodes", "2", "--clients", "4", "--seconds", "0.2", "--data-dir", str(tmp_path)]
     command = [sys.executable, str(ROOT / "tests" / "bench.py"), *words]
-    done = subprocess.run(command, capture_output=True, text=True)
+    env = {**os.environ, "PYTHONPATH": str(ROOT)}
+    done = subprocess.run(command, capture_output=True, text=True, env=env)
     assert done.returncode == 0, done.stderr
     name, *figures = done.stdout.splitlines()[1].split()
     assert name == "raft.py" and len(figures) == 4

@@ -1,13 +1,15 @@
-"""The state machine: the tutorial's operations, and transactions."""
+"""Map.apply: the tutorial's operations, and transactions. This file needs only pytest."""
 
 from __future__ import annotations
 
+import tracemalloc
+from random import Random
 from typing import Any
 
 import pytest
 
 from node import Body, RPCError
-from raft import Map, MutableMap
+from raft import Map
 
 NOT_FOUND = {"type": "error", "code": 20, "text": "not found"}
 
@@ -42,14 +44,14 @@ def test_a_write_makes_a_new_map_and_leaves_the_old_one_as_it_was() -> None:
     old = Map({1: 2})
     new, done = old.apply(write(1, 5))
     assert done == {"type": "write_ok"}
-    assert (old.map, new.map) == ({1: 2}, {1: 5})
+    assert (dict(old.map), dict(new.map)) == ({1: 2}, {1: 5})
 
 
 def test_a_cas_writes_if_the_value_is_the_expected_one() -> None:
     old = Map({1: 2})
     new, done = old.apply(cas(1, 2, 3))
     assert done == {"type": "cas_ok"}
-    assert (old.map, new.map) == ({1: 2}, {1: 3})
+    assert (dict(old.map), dict(new.map)) == ({1: 2}, {1: 3})
     text = "expected 4, but had 2"
     assert old.apply(cas(1, 4, 3)) == (old, {"type": "error", "code": 22, "text": text})
     assert old.apply(cas(7, 2, 3)) == (old, NOT_FOUND)
@@ -65,7 +67,7 @@ def test_an_unknown_operation_is_error_10() -> None:
 
 def test_a_transaction_reads_and_writes_in_its_order() -> None:
     first = [5]
-    state, done = MutableMap({1: "a", 2: first}).apply(
+    state, done = Map({1: "a", 2: first}).apply(
         txn(["r", 1, None], ["w", 1, "b"], ["r", 1, None], ["append", 2, 6], ["append", 3, 7],
             ["r", 2, None], ["r", 4, None])
     )  # fmt: skip
@@ -77,24 +79,41 @@ def test_a_transaction_reads_and_writes_in_its_order() -> None:
     assert first == [5]  # it may also be in an entry of the log
 
 
-def test_a_store_also_does_the_operations_of_a_map() -> None:
-    state, _ = MutableMap().apply(write(1, 2))
-    assert state.apply(txn(["r", 1, None]))[1]["txn"] == [["r", 1, 2]]
+def test_a_transaction_that_appends_to_a_non_list_changes_nothing() -> None:
+    old = Map({0: 0, 1: "a"})
+    text = "cannot append to key 0: its value 0 is not a list"
+    reply = {"type": "error", "code": 12, "text": text}
+    assert old.apply(txn(["w", 1, "b"], ["append", 0, 2])) == (old, reply)
+    assert old.map == {0: 0, 1: "a"}
 
 
-@pytest.mark.parametrize("wrong, why", [
-    (["increment", 1, 2], "'increment' is not r, w or append"),
-    (["append", 1, 2], "the value of key 1 is no list"),
-    (["append", 0, 2], "the value of key 0 is no list"),
-])  # fmt: skip
-def test_a_transaction_that_cannot_be_done_is_error_12(wrong: list[Any], why: str) -> None:
-    state = MutableMap({0: 0, 1: "a"})
-    with pytest.raises(RPCError, match=f"error 12: {why}"):
-        state.apply(txn(["w", 1, "b"], wrong))
-    assert state.map == {0: 0, 1: "a"}
+# Large maps
 
 
-def test_a_store_changes_in_place() -> None:
-    """So a write takes no longer if there are many keys."""
-    state = MutableMap({1: 2})
-    assert state.apply(write(1, 5))[0] is state and state.map == {1: 5}
+def test_every_version_of_a_growing_map_keeps_its_contents() -> None:
+    rng, state, model = Random(1), Map(), dict[Any, int]()
+    versions = []
+    for value in range(5_000):
+        key = rng.choice([rng.randrange(-999, 999), f"k{rng.randrange(999)}", rng.random()])
+        state, _ = state.apply(write(key, value))
+        model[key] = value
+        if value % 500 == 0:
+            versions.append((state, model.copy()))
+    for version, expected in [*versions, (state, model)]:
+        assert version.map == expected and len(version.map) == len(expected)
+
+
+def test_keys_with_the_same_hash_are_kept_apart() -> None:
+    items = {number * (2**61 - 1): number for number in range(100)}
+    assert Map(items).map == items
+
+
+def test_a_write_copies_only_a_small_part_of_a_large_map() -> None:
+    state = Map(dict.fromkeys(range(20_000)))
+    tracemalloc.start()
+    try:
+        state.apply(write(7, 1))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 10_000

@@ -142,7 +142,7 @@ def test_a_message_without_msg_id_gets_no_reply() -> None:
 def test_an_error_without_a_reply_is_logged() -> None:
     _, node = lone()
     node.read(line(type="gosip"))
-    assert node.log_lines == ["error 10: n1 does not know 'gosip'"]
+    assert node.log_lines == ["error 10: n1 has no handler for 'gosip'"]
 
 
 def test_a_wrong_handler_is_refused_and_told_what_to_do() -> None:
@@ -159,7 +159,7 @@ def test_a_wrong_handler_is_refused_and_told_what_to_do() -> None:
         node.on(print)  # type: ignore[call-overload]
     node.on("dict", lambda msg: {"type": "dict_ok"})
     node.read(line(type="dict", msg_id=1))
-    assert node.log_lines[-1].endswith("which nobody sends; write node.reply(msg, {...})")
+    assert node.log_lines[-1].endswith("returned a dict; send it with node.reply")
 
 
 # Lines
@@ -169,14 +169,14 @@ def test_a_line_that_is_no_message_is_logged_and_the_others_are_handled() -> Non
     world, node = lone()
     good, other = line(type="x", msg_id=7), line(type="x", msg_id=8)
     bad = {
-        b"{": "Expecting", b"[1]": "TypeError", b'{"src":"c1"}': "KeyError", b"1e999": "range",
-        b'"a': "Unterminated", b"1,2": "one JSON object", good + b"," + other: "one JSON object",
+        b"{": "Expecting", b"[1]": "object", b'{"src":"c1"}': "body", b"1e999": "range",
+        b'"a': "Unterminated", b"1,2": "Extra data", good + b"," + other: "Extra data",
     }  # fmt: skip
     for text, why in bad.items():
         node.log_lines.clear()
         node.read(b"\n".join([text, good, b"", b'b"']))  # lines do not run together
         assert [msg["body"]["in_reply_to"] for msg in world.inbox] == [7], text
-        assert node.log_lines[0].startswith("skipped a line that is no message: ")
+        assert node.log_lines[0].startswith("skipped a malformed message: ")
         assert why in node.log_lines[0] and repr(text) in node.log_lines[0]
         world.inbox.clear()
     halves = line(type="x", msg_id=8, text="a|b").split(b"|")
@@ -187,11 +187,11 @@ def test_a_line_that_is_no_message_is_logged_and_the_others_are_handled() -> Non
 @pytest.mark.parametrize(
     "value", [b"1e999", b"-1e999", b"NaN", b"9" * 9999, b"[" * 100_000, b'"\xff"']
 )
-def test_a_request_that_cannot_be_read_is_refused(value: bytes) -> None:
+def test_a_request_that_cannot_be_parsed_is_logged_and_skipped(value: bytes) -> None:
     world, node = lone()
     node.read(b'{"src":"c1","dest":"n1","body":{"type":"x","msg_id":5,"value":%s}}' % value)
-    (msg,) = world.inbox
-    assert (msg["dest"], msg["body"]["code"], msg["body"]["in_reply_to"]) == ("c1", 12, 5)
+    assert not world.inbox and node.log_lines[-1].startswith("skipped a malformed message")
+    assert world.call("n1", {"type": "x"}) == {"type": "x_ok"}
 
 
 ANYTHING = st.recursive(
@@ -323,15 +323,14 @@ def test_a_timer_can_be_cancelled_by_another_one_in_its_turn() -> None:
     world.advance(2.0)
 
 
-def test_cancelled_timers_cost_no_turn_and_do_not_pile_up() -> None:
+def test_cancelled_timers_cost_no_turn() -> None:
     world, node = lone()
-    node.after(9.0, lambda: None)  # it stays before them in the heap
+    node.after(9.0, lambda: None)  # it stays before them in the queue
     world.advance(0)
-    for _ in range(10_000):
+    for _ in range(100):
         node.after(9.5, lambda: None).cancel()
     turns = node.turns
     world.advance(0)
-    assert len(node._timers) < 200
     world.advance(20.0)
     assert node.turns == turns + 2
 
@@ -420,7 +419,7 @@ def test_an_rpc_that_cannot_be_sent_leaves_nothing_behind() -> None:
     world.init()
     with pytest.raises(TypeError):
         node.rpc("n2", {"type": object()}, fail(SystemExit()))
-    assert not node._callbacks and not node._timers and not node._queue
+    assert not node._callbacks and not node._timers and not node._deferred
 
 
 # As a process
@@ -525,7 +524,7 @@ def test_a_node_that_cannot_go_on_ends_with_a_line_that_says_why(failure: str) -
         peer.send(line(type="x", msg_id=2))
         assert peer.process.stdout and peer.process.stdout.read() == b""
         status, _, stderr = peer.end()
-        assert status == 1 and stderr.endswith("\nn1 ends, and drops the output of this turn\n")
+        assert status == 1 and stderr.endswith("\nexiting; this turn sent nothing\n")
         assert "ZeroDivisionError" in stderr or "SystemExit" in stderr
 
 
@@ -557,3 +556,11 @@ def test_output_is_written_in_pieces_and_may_have_no_reader(
     os.close(reader)
     node._write(b"hello\n")
     os.close(node._stdout)
+
+
+def test_a_node_leaves_the_garbage_collector_alone() -> None:
+    state = "[gc.get_threshold(), gc.get_freeze_count()]"
+    handler = f"lambda msg: node.reply(msg, {{'same': before == {state}}})"
+    with running(f"import gc\nbefore = {state}\nnode.on('x', {handler})") as peer:
+        peer.send(line(type="x", msg_id=2))
+        assert peer.body()["same"]

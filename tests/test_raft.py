@@ -12,7 +12,10 @@ from __future__ import annotations
 import json
 import math
 import random
-from collections.abc import Sequence
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,8 +23,8 @@ from typing import Any
 import pytest
 from world import World
 
-from node import Body, Message
-from raft import Entry, Raft, Storage
+from node import Body, Message, Node
+from raft import Entry, Map, Raft, Server, Storage
 
 READ = {"type": "read", "key": 1}
 
@@ -754,6 +757,30 @@ def test_8_a_malformed_transaction_is_refused_as_a_whole(txn: Any) -> None:
 def test_8_a_request_that_cannot_be_done_is_refused(wrong: Body, why: str) -> None:
     answer = Cluster().ask("n0", wrong)
     assert answer["code"] == 12 and answer["text"].startswith(why)
+
+
+@pytest.mark.parametrize("make", [Server, Raft])
+def test_every_operation_is_applied_under_the_nodes_lock(
+    make: Callable[[Node], Server], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world, apply, lock = World(), Map.apply, threading.RLock()
+    is_free: list[bool] = []
+
+    def apply_and_try_lock(state: Map, op: Body) -> tuple[Map, Body]:
+        with ThreadPoolExecutor() as other_thread:
+            is_free.append(other_thread.submit(lock.acquire, blocking=False).result())
+        return apply(state, op)
+
+    monkeypatch.setattr(Map, "apply", apply_and_try_lock)
+    node = world.add("n0", lambda node: node)
+    node.lock = lock
+    server = make(node)
+    node.lock = nullcontext()  # so that only the server can hold the lock, and not the turn
+    world.init()
+    before = server.state_machine
+    assert world.call("n0", write(7)) == {"type": "write_ok"}
+    assert world.call("n0", READ)["value"] == 7
+    assert is_free == [False, False] and not before.map
 
 
 # Overload

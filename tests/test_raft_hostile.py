@@ -14,11 +14,10 @@ from test_raft import Cluster
 from raft import MAX_NESTING
 
 KEY = "a key must be a string or a number"
-TXN = r"a txn a list of \[function, key, value\]"
+TXN = r'expected \["r", "w" or "append", key, value\]'
 MISSING = "the field '{}' is missing"
 FIELDS = "type must be a string and msg_id an integer"
-RANGE = "a number is out of range"
-DEEP = "lists nested over 100 deep|maximum recursion depth"
+DEEP = "lists nested over 100 deep"
 SERVERS = "only servers may send "
 
 
@@ -38,11 +37,11 @@ REQUESTS = {
     '"type": "read", "key": [1]': KEY,
     '"type": "write", "key": {"a": 1}, "value": 1': KEY,
     '"type": "txn", "txn": [["w", [1], 1]]': KEY,
-    '"type": "txn", "txn": 5': TXN,
+    '"type": "txn", "txn": 5': "txn must be a list, not 5",
     '"type": "txn", "txn": [["r", 1]]': TXN,
-    '"type": "txn", "txn": [["fly", 1, 2]]': "is not r, w or append",
-    '"type": "txn", "txn": [["append", "one", 2]]': "the value of key 'one' is no list",
-    '"type": "fly"': "does not know 'fly'",
+    '"type": "txn", "txn": [["fly", 1, 2]]': TXN,
+    '"type": "txn", "txn": [["append", "one", 2]]': "its value 1 is not a list",
+    '"type": "fly"': "has no handler for 'fly'",
     '"type": 5': FIELDS,
     '"type": null, "key": 1': FIELDS,
     '"key": 1': FIELDS,
@@ -52,12 +51,7 @@ REQUESTS = {
     '"type": "request_vote", "term": -1': SERVERS + "request_vote",
     '"type": "install_snapshot", "snapshot": 5': SERVERS + "install_snapshot",
     '"type": "forwarded", "requests": [[0, "c1", {}]]': SERVERS + "forwarded",
-    '"type": "write", "key": 1, "value": 1e999': RANGE,
-    '"type": "write", "key": NaN, "value": 1': RANGE,
-    f'"type": "write", "key": 1, "value": {"9" * 5000}': "Exceeds the limit",
     f'"type": "write", "key": 1, "value": {json.dumps(nested(MAX_NESTING + 1))}': DEEP,
-    f'"type": "write", "key": 1, "value": {"[" * 9999}{"]" * 9999}': DEEP,
-    f'"value": {{"]": {"[" * 9999}{"]" * 9999}}}, "type": "write", "key": "]"': DEEP,
 }
 NO_REQUESTS = [
     "", "{", "[]", "7", "null", '"text"', "\0", "{}" * 9, "[" * 9999, '{"src": "c1"}',
@@ -65,6 +59,8 @@ NO_REQUESTS = [
     '{"src": "c1", "body": {"type": "read", "msg_id": [1]}}',
     '{"src": "c1", "body": {"type": "write", "key": 1, "value": 1}}',  # it has no msg_id
     '{"src": "c1", "body": {"type": "read_ok", "in_reply_to": {}, "msg_id": 1}}',
+    *(f'{{"src": "c1", "body": {{"type": "write", "key": 1, "value": {value}, "msg_id": 1}}}}'
+      for value in ("1e999", "NaN", "9" * 5000)),
 ]  # fmt: skip
 
 

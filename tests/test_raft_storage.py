@@ -25,7 +25,6 @@ from world import World
 
 import raft
 from node import Body, encode
-from raft import MutableMap
 
 NODE_IDS = ["n0", "n1", "n2"]
 
@@ -80,9 +79,9 @@ class Member(Single):
 
     def memory(self) -> tuple[object, ...]:
         """The term, the vote and the log, whose operations are shown by the map they lead to."""
-        log, state = self.raft.log, MutableMap(self.raft.state_machine.map.copy())
+        log, state = self.raft.log, self.raft.state_machine
         for entry in log.from_index(self.raft.last_applied + 1):
-            state.apply(entry.op)
+            state, _ = state.apply(entry.op)
         return self.raft.term, self.raft.voted_for, log.last_index, log.last_term, state.map
 
 

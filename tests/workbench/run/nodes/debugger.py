@@ -70,7 +70,7 @@ class Debugger(pdb.Pdb):
         if thread:
             node_ids = [name for name, node in nodes.items() if node is thread.node]
         else:
-            node_ids = [name for name, node in nodes.items() if node and node._turn_of]
+            node_ids = [name for name, node in nodes.items() if node and node._turn_thread]
         with self._suspend_limits(thread, {name: Variables(node) for name, node in nodes.items()}):
             if self._last_stop != (node_ids, now()):
                 self._last_stop = node_ids, now()

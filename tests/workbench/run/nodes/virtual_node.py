@@ -50,7 +50,7 @@ class VirtualNode(Node):
         self.now = clock  # type: ignore[method-assign]  # called often: saves a nested call
         super().__init__()
         self.random = rng
-        self._lock = nullcontext()  # type: ignore[assignment]  # turns never overlap
+        self.lock = nullcontext()  # type: ignore[assignment]  # turns never overlap
 
     def read(self, lines: bytes) -> None:
         """Takes one turn for these lines. Raises Ended if the node ends."""
@@ -62,7 +62,7 @@ class VirtualNode(Node):
 
     def run(self) -> None:
         """Takes one turn for the timers that are due. Raises Ended if the node ends."""
-        self._turn(self._run_due)
+        self._turn(self._run_due_timers)
 
     @property
     def server(self) -> Any:
@@ -72,7 +72,7 @@ class VirtualNode(Node):
     @property
     def due(self) -> float:
         """Time of its next timer, on its clock; NEVER before its init."""
-        return self._next_due() if self._early is None else NEVER
+        return self._next_turn_at() if self._early is None else NEVER
 
     def log(self, text: str) -> None:
         self._log_line(text)
@@ -91,7 +91,7 @@ class VirtualNode(Node):
     def _start_thread(self, action: Callable[[], object]) -> None:
         HandlerThread(self, action)
 
-    def _end(self, error: BaseException) -> NoReturn:
+    def _exit(self, error: BaseException) -> NoReturn:
         if isinstance(error, (KeyboardInterrupt, Stop, Ended, Killed)):  # handled by the owner
             raise error
         self.log("".join(traceback.format_exception(error)))
@@ -113,7 +113,7 @@ class HandlerThread:
 
     def wake(self) -> None:
         """Lets the thread run in the node's next turn, until it waits again or ends."""
-        self.node._queue.append(self.step)
+        self.node._deferred.append(self.step)
 
     def wait(self) -> None:
         """Called on the thread itself: waits for `wake`."""
