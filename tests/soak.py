@@ -29,7 +29,7 @@ from workbench.clock import Interrupted, interruptible, seeded_rng
 from workbench.explain.contradiction import sentence
 from workbench.explain.failures import failures_in_logs
 from workbench.explain.judgement import judge_run
-from workbench.files.history import clients
+from workbench.files.history import clients, outcome
 from workbench.run import command_line
 from workbench.run.arguments import CRASH_STATUS, Parser, count, number
 from workbench.run.console import RED, Console
@@ -68,8 +68,7 @@ SHAPES = {
     # Nodes are killed at any step, and restart with the state on their disks.
     "crashes": """--node-count 1|2|3|3|5 --rate 50|200 --time-limit 10 --latency 0|1|10|50
         --nemesis kill,partition?,loss?,duplicate?,pause?,clock? --nemesis-interval 0.3|0.7|2
-        --kill-targets one|all|one,minority,majority,all --loss 0.01|0.2 --duplicate 0.01|0.2
-        -- --data-dir {run}/data""",
+        --kill-targets one|all|one,minority,majority,all --loss 0.01|0.2 --duplicate 0.01|0.2""",
 }
 ALWAYS = """--simulate --strict -w lin-kv|lin-kv|txn-list-append|txn-rw-register --concurrency 2n
     --key-count 2|5|10 --max-txn-length 1|4|8 --max-writes-per-key 16|100 --independent-delivery?
@@ -102,7 +101,7 @@ class Outcome(NamedTuple):
 
     seed: int
     operations: int = 0
-    ok: int = 0  # operations that were ok
+    served: int = 0  # operations that were ok or rejected
     kind: str = ""  # kind of failure; "" if the seed passed
     why: str = ""  # description of the failure, perhaps of several lines
 
@@ -126,7 +125,8 @@ def simulate(options: Options) -> Outcome:
         kind, why = "unknown verdict", "\n".join(verdict.why[:1])
     elif complaints:
         kind, why = "traceback", f"a traceback: {complaints[0]}"
-    return Outcome(options.seed, types.count("invoke"), types.count("ok"), kind, why)
+    served = sum(outcome(op) in ("ok", "rejected") for op in clients(run.history))
+    return Outcome(options.seed, types.count("invoke"), served, kind, why)
 
 
 def run_seed(binary: str, seed: int) -> Outcome:
@@ -170,33 +170,34 @@ def main(argv: list[str]) -> int:
     given = p.parse_args(argv)
     command_line.parse(words(given.first, given.bin))  # exits if the binary does not exist
     console, failed = Console(), Counter[str]()  # failed seeds by kind of failure
-    ran = operations = ok = stopped = 0
+    ran = operations = served = stopped = 0
     start = shown = time.monotonic()
 
     def work(pipe: Connection) -> None:
         with on_dask(given.dask) if given.dask else workers.start(given.workers) as executor:
             run = run_apart if given.dask else run_seed
             seeds = range(given.first, given.first + given.seeds)
-            for outcome in executor.map(partial(run, given.bin), seeds):
-                pipe.send(outcome)
+            for result in executor.map(partial(run, given.bin), seeds):
+                pipe.send(result)
 
     def progress() -> str:
         pace = 60 * ran / max(time.monotonic() - start, 0.001)
-        share = ok / max(operations, 1)  # a small one tells of runs in which little is tested
-        done = f"{operations:,} operations, {share:.1%} of them ok"
+        share = served / max(operations, 1)  # a small one tells of runs in which little is tested
+        done = f"{operations:,} operations, {share:.1%} served"
         return f"{ran:,} of {given.seeds:,} seeds, {pace:,.0f} a minute, {done}"
 
     background = Background(work)
     try:
         with interruptible():
             while ran < given.seeds:
-                outcome = background.pipe.recv()
-                ran, operations, ok = ran + 1, operations + outcome.operations, ok + outcome.ok
-                if outcome.kind:
-                    failed[outcome.kind] += 1
-                    command = shlex.join(["./maelstrom", "test", *words(outcome.seed, given.bin)])
-                    name = f"seed {outcome.seed} ({shape(outcome.seed)})"
-                    console.print(f"{name}: {outcome.why}\n    {command}", RED)
+                result = background.pipe.recv()
+                ran, operations = ran + 1, operations + result.operations
+                served += result.served
+                if result.kind:
+                    failed[result.kind] += 1
+                    command = shlex.join(["./maelstrom", "test", *words(result.seed, given.bin)])
+                    name = f"seed {result.seed} ({shape(result.seed)})"
+                    console.print(f"{name}: {result.why}\n    {command}", RED)
                     console.flush()
                 if time.monotonic() - shown >= console.progress_interval:
                     shown = time.monotonic()

@@ -135,6 +135,61 @@ def test_what_maelstrom_lets_pass_is_a_warning_and_with_strict_a_failure(
     assert f"\n{start}n0 sent a malformed reply to generate: rem" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("is_lenient", [False, True])
+def test_a_lost_write_is_invalid_and_with_lenient_a_visible_warning(
+    is_lenient: bool, folder: Path
+) -> None:
+    operations = "[0.1 0 :write [0 3]] [0.2 1 :read [0 nil]]"
+    words = [*SHORT, "--node-count", "2", "--operations", operations, *["--lenient"] * is_lenient]
+    status, out, _ = maelstrom(folder, *words, "--", "--unreplicated", MAELSTROM_REPORT="yes")
+    badge = re.findall("<h1><b[^>]*>(.*?)</b>", (folder / "store/latest/report.html").read_text())
+    if is_lenient:
+        assert (status, badge) == (0, ["valid, with 1 safety warning"])
+        assert out.splitlines()[-2] == "Valid, but with 1 safety warning: see above."
+    else:
+        assert (status, badge, out.count("--lenient gives its verdict")) == (1, ["invalid"], 1)
+    history = "store/latest/history.edn"
+    assert maelstrom(folder, "check", history, *["--lenient"] * is_lenient)[0] == status
+
+
+COUNTS_STARTS = """\
+#!/usr/bin/env python3
+import os
+from node import Node
+node = Node()
+if folder := os.getenv("MAELSTROM_DATA_DIR"):
+    with open(f"{folder}/starts", "a") as file:
+        file.write("x")
+node.on("echo", lambda msg: node.reply(msg, {"type": "echo_ok", "echo": msg["body"]["echo"]}))
+node.main()
+"""
+
+
+@pytest.mark.parametrize("mode", ["--simulate", "--search=0"])
+def test_each_node_has_a_data_dir_that_survives_kills(mode: str, folder: Path) -> None:
+    program = runnable(folder / "program.py", COUNTS_STARTS)
+    words = ["test", "-w", "echo", "--bin", str(program), mode, "--node-count=2", "--time-limit=1"]
+    environment = {"PYTHONPATH": str(ROOT), "MAELSTROM_DATA_DIR": str(folder)}
+    maelstrom(folder, *words, "--nemesis=kill", "--kill-targets=all", **environment)  # type: ignore[arg-type]
+    for node in ("n0", "n1"):
+        log = (folder / f"store/latest/node-logs/{node}.log").read_text()
+        starts = (folder / f"store/latest/data/{node}/starts").read_text()
+        assert len(starts) == log.count(": start ") > 1
+    maelstrom(folder, *words, **environment)  # type: ignore[arg-type]
+    assert not (folder / "store/latest/data").exists() and not (folder / "starts").exists()
+
+
+@pytest.mark.parametrize("is_in_memory", [False, True])
+def test_raft_py_loses_nothing_in_a_kill_unless_it_is_in_memory(
+    is_in_memory: bool, folder: Path
+) -> None:
+    words = [*SHORT, "--nemesis=kill", "--nemesis-interval=0.5", "--time-limit=20"]
+    status, out, _ = maelstrom(folder, *words, "--", *["--in-memory"] * is_in_memory)
+    assert status == is_in_memory and "Warning" not in out
+    where = "in memory only" if is_in_memory else "data/n0/n0.db"
+    assert where in (folder / "store/latest/node-logs/n0.log").read_text()
+
+
 def test_a_series_ends_with_the_first_test_that_is_not_valid(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -367,7 +422,7 @@ def on_a_terminal(columns: int, *words: str, **environment: str) -> str:
 @pytest.mark.parametrize(
     ("columns", "line"),
     [
-        (80, r"3 of 5 s, \d+ operations, \d+% ok, .* ms, n0 leads term 1"),
+        (80, r"3 of 5 s, \d+ operations, \d+% served, .* ms, n0 leads term 1"),
         (20, r"3 of 5 s, \d+ opera.*"),
     ],
 )
@@ -409,10 +464,10 @@ def test_the_progress_counts_operations_and_shows_the_latest_median() -> None:
     ops = history(("read", "ok", 0, 900), ("read", "fail", 0, 1), ("read", "info", 0, 1))
     record = Record(command_line.parse(RAFT), Path(), ops)
     progress = Progress(record)
-    assert progress.line(SECOND, "") == "1 of 60 s, 3 operations, 33% ok, 3.0/s, 900 ms"
+    assert progress.line(SECOND, "") == "1 of 60 s, 3 operations, 33% served, 3.0/s, 900 ms"
     ops += history(("read", "ok", 1900, 1902), ("read", "ok", 1900, 1930), ("read", "ok", 0, 1950))
     record.states["n0"] = State("leader", 7)
-    line = "2 of 60 s, 6 operations, 67% ok, 3.0/s, 30 ms, n0 leads term 7, loss: 0.1"
+    line = "2 of 60 s, 6 operations, 67% served, 3.0/s, 30 ms, n0 leads term 7, loss: 0.1"
     assert progress.line(2 * SECOND, "loss: 0.1") == line
 
 
@@ -421,19 +476,22 @@ def test_the_table_has_a_row_for_each_kind_of_operation() -> None:
         *[("read", "ok", 0, took) for took in range(1, 101)],
         ("write", "ok", 0, 1500), ("write", "fail", 0, 700), ("cas", "info", 0, 900),
     )  # fmt: skip
+    mismatch = [Keyword("precondition-failed"), "text"]
+    ops.append(Op(999, "invoke", "cas", [1, 2], 0, 998))
+    ops.append(Op(999, "fail", "cas", [1, 2], 1, 999, mismatch))
     results = {
         Keyword("stats"): stats(ops),
-        Keyword("availability"): {Keyword("ok-fraction"): 0.9805},
         Keyword("net"): {Keyword("servers"): {Keyword("msgs-per-op"): 2.5}},
         Keyword("workload"): {Keyword("stable-latencies"): {0.5: 84, 1: 1310}},
     }
     assert summary(ops, results) == [
-        "       operations   ok  failed  unknown  median    p95    max",
-        "cas             1    0       0        1       -      -      -",
-        "read          100  100       0        0      50     95    100",
-        "write           2    1       1        0   1,500  1,500  1,500",
-        "all           103  101       1        1      51     96  1,500",
-        "98.0% of the operations were ok. The latencies are of ok operations, in ms.",
-        "2.50 messages between servers for an operation; stable latencies: median 84 ms, maximum "
+        "       operations   ok  rejected  unavailable  unknown  median    p95    max",
+        "cas             2    0         1            0        1       -      -      -",
+        "read          100  100         0            0        0      50     95    100",
+        "write           2    1         0            1        0   1,500  1,500  1,500",
+        "all           104  101         1            1        1      51     96  1,500",
+        "98.1% of the operations were served. Latencies are in ms, of ok operations.\n"
+        "Rejected counts as served: no such key (error 20), or a cas mismatch (error 22).",
+        "2.50 messages between servers per operation; stable latencies: median 84 ms, maximum "
         "1,310 ms.",
     ]

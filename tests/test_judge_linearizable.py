@@ -13,10 +13,11 @@ from typing import Any
 
 import pytest
 from workbench.files import history as recorded
-from workbench.files.edn import Keyword
+from workbench.files.edn import Keyword, dumps
 from workbench.files.history import HistoryError, Op
 from workbench.judge.linearizable import check, first_values
 from workbench.judge.register import CAS_MISMATCH, Assumptions, Register, Rule, analyse
+from workbench.judge.verdict import get
 
 ETCD = Path(__file__).resolve().parents[2] / "shared" / "histories"
 
@@ -233,6 +234,25 @@ def test_errors_and_reads_of_nil_that_knossos_ignores_only_warn(ignored: list[st
     verdict = check(history(*WROTE_1, *ignored, "2 invoke read nil", "2 ok read 5"))
     assert (verdict.valid, verdict.warnings) == (False, [])
     assert verdict.why[0].startswith("process 2's read found 5, but")
+
+
+@pytest.mark.parametrize("f", ["read nil", "cas 1,2"])
+def test_error_20_after_a_write_is_invalid_unless_lenient(f: str) -> None:
+    ops = history(*WROTE_1, f"1 invoke {f}", f"1 fail {f} 20")
+    verdict = check(ops)
+    assert verdict.valid is False and "--lenient" in verdict.why[0]
+    verdict = check(ops, lenient=True)
+    assert verdict.valid and verdict.warnings
+
+
+def test_results_have_the_final_configuration_of_each_key() -> None:
+    ops = history(*WROTE_1, "1 invoke write 4", "0 invoke cas 1,3", "0 ok cas 1,3")
+    assert dumps(get(check(ops).results, "results", None, "linearizable")) == (
+        "{:valid? true, :configs ({:model #knossos.model.CASRegister{:value 3}, "
+        ":last-op {:process 0, :type :ok, :f :cas, :value [1 3], :index 4, :time 4000000}, "
+        ":pending [{:process 1, :type :invoke, :f :write, :value 4, :index 2, :time 2000000}]}), "
+        ":final-paths ()}"
+    )
 
 
 def test_a_cas_that_failed_without_an_error_may_mean_a_mismatch() -> None:

@@ -86,7 +86,21 @@ def _is_unjudged(workload: str, ops: list[Op]) -> bool:
     return not done or ("counter" in workload and not any(op.extra("final?") for op in done))
 
 
-@pytest.mark.parametrize("workload", WORKLOADS)
+@pytest.mark.parametrize(("lenient", "column"), [(False, "valid_with_not_found"), (True, "valid")])
+def test_lin_kv_verdicts_are_those_of_knossos(lenient: bool, column: str) -> None:
+    recorded = [history.ops() for history in histories(HISTORIES / "lin-kv.edn.gz")]
+    with gzip.open(HISTORIES / "lin-kv.csv.gz", "rt", newline="") as file:
+        for ops, row in zip(recorded, csv.DictReader(file), strict=True):
+            verdict = judge_history("lin-kv", ops, Settings(lenient=lenient))
+            expected = None if _is_unjudged("lin-kv", ops) else row[column] == "true"
+            assert verdict.valid is expected, row
+            if lenient:
+                assert words(get(verdict.results, "failures")) == words(
+                    map(int, row["failures"].split())
+                )
+
+
+@pytest.mark.parametrize("workload", [name for name in WORKLOADS if name != "lin-kv"])
 def test_verdicts_are_those_of_the_real_checkers(workload: str) -> None:
     recorded = [history.ops() for history in histories(HISTORIES / f"{workload}.edn.gz")]
     with gzip.open(HISTORIES / f"{workload}.csv.gz", "rt", newline="") as file:

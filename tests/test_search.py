@@ -135,6 +135,13 @@ def test_a_small_test_has_the_faults_of_the_given_one_or_none() -> None:
     assert {draw(given, rng).nemesis for _ in range(200)} == {given.nemesis, ()}
 
 
+def test_a_trial_without_kills_still_has_data_dirs() -> None:
+    original = Goal(SearchRequest(parsed("broadcast", "-w broadcast --nemesis kill"))).given
+    trials = [draw(original, Random(seed)) for seed in range(50)]
+    assert all(trial.has_data_dirs for trial in trials)
+    assert any(not trial.nemesis for trial in trials)
+
+
 GIVEN = parsed("broadcast", RIGHT["broadcast"])
 LOST, STALE = Failure(INVALID, ["lost"]), Failure(INVALID, ["stale"])
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from . import check, serve
 from .clock import Interrupted, interruptible
-from .explain import conclusion, explain, page
+from .explain import conclusion, explain, page, safety_warnings
 from .explain.judgement import ABORTED_PREFIX, judge_run
 from .files import edn, store
 from .files.finding import Finding
@@ -71,7 +71,7 @@ def run(options: Options) -> int:
     for text in conclusion(record, findings):
         console.print(text)
     small_run = search.after()
-    status = print_ending(console, record, small_run)
+    status = print_ending(console, record, findings, small_run)
     if options.quiet:
         Console().print(one_line_verdict(verdict, findings, small_run))
     if disk_error:
@@ -89,7 +89,9 @@ def has_page(record: Record) -> bool:
     return bool(record.history or not record.valid) and store.wants_report()
 
 
-def print_ending(console: Console, record: Record, small_run: SmallRun | None) -> int:
+def print_ending(
+    console: Console, record: Record, findings: Sequence[Finding], small_run: SmallRun | None
+) -> int:
     """Prints where the results are, and the last line; returns the exit status."""
     is_valid = record.valid and not (small_run and record.options.strict)
     status, colour, last_line = LAST_LINES[is_valid]
@@ -103,6 +105,8 @@ def print_ending(console: Console, record: Record, small_run: SmallRun | None) -
     if small_run:
         test = "This test was valid, but a small one" if record.valid else "A small test"
         console.print(f"{test} failed, as shown above.", YELLOW)
+    if is_valid and (warnings := safety_warnings(findings)):
+        console.print(f"Valid, but with {warnings}: see above.", YELLOW)
     console.print(last_line, colour)
     console.flush()
     return status
@@ -115,6 +119,8 @@ def one_line_verdict(
     word = VERDICT_WORDS[verdict.valid]
     if verdict.valid and small_run:
         word += ", but a small test failed"
+    elif verdict.valid and (warnings := safety_warnings(findings)):
+        word += f", with {warnings}"
     faults = [finding.text for finding in findings if finding.severity != "note"]
     reasons = [small_run.why] if small_run else faults
     if (verdict.valid and not small_run) or not reasons:

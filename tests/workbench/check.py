@@ -37,6 +37,7 @@ from .judge.register import CAS_MISMATCH, CAS_NO_EFFECT, DEFAULT_BUDGET, Assumpt
 from .judge.verdict import UNKNOWN, VALID, VERDICT_WORDS, Verdict, get, invalid_parts, merge, reason
 from .run.arguments import Parser, count, models
 from .run.console import Console
+from .run.options import LENIENT_HELP
 from .run.workloads import DEFAULT_WORKLOAD, WORKLOADS, judge_history, matching_workloads
 from .run.workloads.workload import Settings
 
@@ -65,6 +66,7 @@ class CheckOptions:
     initial: Any = None  # a register's first value; None for an absent key
     budget: int = DEFAULT_BUDGET  # configurations for each key of lin-kv
     models: tuple[str, ...] = ()  # consistency models; () for those of the run's command
+    lenient: bool = False
 
     def settings(self, recording: Recording) -> Settings:
         """Returns the settings for a history. A run's command names its consistency models.
@@ -79,6 +81,7 @@ class CheckOptions:
         return Settings(
             consistency_models=self.models or recorded_models,
             budget=self.budget,
+            lenient=self.lenient,
             assumptions=Assumptions(self.initial, self.failed_cas or usual_meaning),
         )
 
@@ -284,6 +287,7 @@ def main(argv: list[str]) -> int:
         help="meaning of a cas of lin-kv that failed without an error: it had no effect (nothing), "
         "and also found another value (mismatch); default: mismatch in the undated logs of "
         "Jepsen's old console, otherwise nothing")
+    add("--lenient", action="store_true", help=LENIENT_HELP)
     add("--budget", type=count, default=DEFAULT_BUDGET,
         help="maximum configurations that the search visits for each key of lin-kv "
         "(default: %(default)s)")
@@ -292,8 +296,9 @@ def main(argv: list[str]) -> int:
         f"command, or else {Settings.consistency_models[0]})")  # fmt: skip
     args = parser.parse_args(argv)
     options = CheckOptions(
-        args.workload, args.failed_cas, args.initial, args.budget, args.consistency_models
-    )
+        args.workload, args.failed_cas, args.initial, args.budget, args.consistency_models,
+        args.lenient,
+    )  # fmt: skip
     console = Console()
     verdicts = set()
     for path in args.path:

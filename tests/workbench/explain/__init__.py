@@ -74,6 +74,12 @@ def explain(record: Record) -> list[Finding]:
     return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
 
 
+def safety_warnings(findings: Sequence[Finding]) -> str:
+    """Returns "2 safety warnings", or "" if there are none."""
+    count = sum(finding.severity == "warning" and finding.is_safety for finding in findings)
+    return "" if not count else "1 safety warning" if count == 1 else f"{count} safety warnings"
+
+
 def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
     """Yields the text to print after a run. A cause precedes its effects."""
     if table := summary(record.history, record.results):
@@ -83,7 +89,7 @@ def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
         text = f"Warning: {finding}" if is_warning else str(finding)
         yield f"{text}\n" if finding.severity == "cause" else text
     if record.valid and any(finding.severity == "warning" for finding in findings):
-        yield "As in the real Maelstrom, a warning is no failure. With --strict it is."
+        yield "As in the real Maelstrom, a warning does not fail the test. With --strict it does."
     if drawings := store.drawings(record.folder):
         more = f" and {len(drawings) - 1:,} more" if len(drawings) > 1 else ""
         folder = record.folder.relative_to(Path.cwd())

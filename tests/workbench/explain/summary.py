@@ -7,10 +7,10 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 
 from ..clock import milliseconds
-from ..files.history import OUTCOME_WORDS, Op, Operation, clients, operations
+from ..files.history import OUTCOMES, Op, Operation, clients, operations, outcome
 from ..judge.verdict import Results, get
 
-COLUMNS = ("", "operations", "ok", "failed", "unknown", "median", "p95", "max")
+COLUMNS = ("", "operations", *OUTCOMES, "median", "p95", "max")
 QUANTILES = (0.5, 0.95, 1)  # of the latencies: median, p95, max
 
 
@@ -26,16 +26,28 @@ def summary(history: Sequence[Op], results: Results) -> list[str]:
         return []
     rows = table(ops)
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    share = get(results, "availability", "ok-fraction")
     messages = get(results, "net", "servers", "msgs-per-op")
     latencies = _stable_latencies(results)
-    traffic = f"{messages:,.2f} messages between servers for an operation{latencies}."
+    traffic = f"{messages:,.2f} messages between servers per operation{latencies}."
     return [
         *("  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
           for name, *cells in rows),
-        f"{share:.1%} of the operations were ok. The latencies are of ok operations, in ms.",
+        f"{served_fraction(ops):.1%} of the operations were served. {legend(ops)}",
         *([traffic] if messages else []),
     ]  # fmt: skip
+
+
+def served_fraction(ops: Sequence[Operation]) -> float:
+    """Returns the fraction of operations that were ok or rejected."""
+    return sum(outcome(op) in ("ok", "rejected") for op in ops) / len(ops)
+
+
+def legend(ops: Iterable[Operation]) -> str:
+    """Explains the columns of the table."""
+    text = "Latencies are in ms, of ok operations."
+    if "rejected" in map(outcome, ops):
+        text += "\nRejected counts as served: no such key (error 20), or a cas mismatch (error 22)."
+    return text
 
 
 def table(all_ops: Iterable[Operation]) -> list[list[str]]:
@@ -51,9 +63,9 @@ def table(all_ops: Iterable[Operation]) -> list[list[str]]:
         rows.append(("all", [op for ops in kinds.values() for op in ops]))
     cells = [[*COLUMNS]]
     for name, ops in rows:
-        count = Counter(op.type for op in ops)
+        count = Counter(map(outcome, ops))
         latencies = sorted(op.latency for op in ops if op.type == "ok")
-        numbers = [len(ops), *(count[type] for type in OUTCOME_WORDS)]
+        numbers = [len(ops), *(count[name] for name in OUTCOMES)]
         times = [milliseconds(quantile(latencies, q)) if latencies else "-" for q in QUANTILES]
         cells.append([name, *(f"{number:,}" for number in numbers), *times])
     return cells

@@ -81,6 +81,18 @@ class Symbol:
         return self.name
 
 
+class List(list[Any]):
+    """A list that is written in parentheses, as Clojure writes a sequence."""
+
+
+class TaggedMap(dict[Any, Any]):
+    """A map that is written with a tag, as Clojure writes a record: `#my.Record{:a 1}`."""
+
+    def __init__(self, tag: str, entries: Mapping[Any, Any]) -> None:
+        super().__init__(entries)
+        self.tag = tag
+
+
 def keyed(entries: Mapping[str, Any]) -> dict[Keyword, Any]:
     """Makes a Clojure map of a Python one: its keys become keywords."""
     return {Keyword(name): entry for name, entry in entries.items()}
@@ -237,8 +249,8 @@ def dumps(value: Any, sort_keys: bool = False) -> str:
     if isinstance(value, (list, tuple)):
         # Reads of broadcast and g-set are long lists of integers.
         if set(map(type, value)) == {int} and min(value) >= MIN_INT64 and max(value) <= MAX_INT64:
-            return str([*value]).replace(",", "")
-        return f"[{' '.join([dumps(item, sort_keys) for item in value])}]"
+            return _enclose(value, " ".join(map(str, value)))
+        return _enclose(value, " ".join([dumps(item, sort_keys) for item in value]))
     if isinstance(value, str):
         return _quote(value)
     if isinstance(value, (Keyword, Symbol)):
@@ -253,23 +265,31 @@ def dumps(value: Any, sort_keys: bool = False) -> str:
         return f"#{{{' '.join(sorted(dumps(item, sort_keys) for item in value))}}}"
     if isinstance(value, dict):
         entries = [f"{dumps(k, sort_keys)} {dumps(v, sort_keys)}" for k, v in value.items()]
-        return f"{{{', '.join(sorted(entries) if sort_keys else entries)}}}"
+        return _enclose(value, ", ".join(sorted(entries) if sort_keys else entries))
     raise TypeError(f"EDN has no form for a {type(value).__name__}")
 
 
-def pretty(value: Any, width: int = 80, indent: int = 0) -> str:
-    """Writes `value` from column `indent` on, as Clojure's `pprint` does: a list or a map that does
-    not fit into `width` columns gets a line for each entry. Closing brackets may stand out."""
+def _enclose(collection: Any, content: str) -> str:
+    """Puts the brackets of a map, list or vector around its content."""
+    if isinstance(collection, dict):
+        tag = f"#{collection.tag}" if isinstance(collection, TaggedMap) else ""
+        return f"{tag}{{{content}}}"
+    return f"({content})" if isinstance(collection, List) else f"[{content}]"
+
+
+def pretty(value: Any, width: int = 70, indent: int = 0) -> str:
+    """Writes `value` from column `indent` on, in the layout of Jepsen's results.edn.
+
+    A list or map that does not fit into `width` columns gets a line for each entry. A value always
+    starts on the line of its key.
+    """
     line = dumps(value)
     if indent + len(line) <= width or not isinstance(value, _COLLECTIONS):
         return line
-    newline = "\n" + " " * (indent + 1)
+    indent += len(_enclose(value, "")) - 1
+    newline = "\n" + " " * indent
     if not isinstance(value, dict):
-        return f"[{newline.join(pretty(item, width, indent + 1) for item in value)}]"
-    entries = []
-    for key, item in value.items():
-        entry = f"{dumps(key)} {dumps(item)}"
-        if indent + 1 + len(entry) > width and isinstance(item, _COLLECTIONS):
-            entry = f"{dumps(key)}{newline}{pretty(item, width, indent + 1)}"
-        entries.append(entry)
-    return f"{{{f',{newline}'.join(entries)}}}"
+        return _enclose(value, newline.join(pretty(item, width, indent) for item in value))
+    pairs = ((dumps(key), item) for key, item in value.items())
+    entries = (f"{key} {pretty(item, width, indent + len(key) + 1)}" for key, item in pairs)
+    return _enclose(value, f",{newline}".join(entries))

@@ -27,6 +27,7 @@ class Finding:
     topic: str = ""  # of the findings with the same cause and topic, only the first is told
     count: int = 1
     missing: bool = False  # whether it reports a lack that later operations could still fill
+    is_safety: bool = False  # whether it reports wrong data, or a violated safety invariant of Raft
 
     @classmethod
     def from_fields(cls, fields: Mapping[str, Any]) -> Finding:

@@ -24,7 +24,9 @@ from .edn import EDNError, Keyword
 
 MAX_VALUE_CHARS = 60
 EVENT_TYPES = ("invoke", "ok", "fail", "info")
-OUTCOME_WORDS = {"ok": "ok", "fail": "failed", "info": "unknown"}  # by completion type
+OUTCOMES = ("ok", "rejected", "unavailable", "unknown")  # see `outcome`
+NOT_FOUND_ERRORS = {20, "key-does-not-exist"}
+MISMATCH_ERRORS = {22, "precondition-failed"}
 # Entries of an event's map that have a field of their own
 OP_FIELDS = {*map(Keyword, ("process", "type", "f", "value", "time", "index", "error"))}
 KEYED_OPERATIONS = ("read", "write", "cas", "add", "broadcast")  # of registers and of sets
@@ -88,6 +90,27 @@ class Operation:
             old, new = self.value
             return f"cas {edn.dumps(old)} to {edn.dumps(new)}"
         return f"{self.f} {edn.dumps(self.value)}"
+
+
+def outcome(completion: Op | Operation) -> str:
+    """Returns one of OUTCOMES. Jepsen's :fail covers two of them.
+
+    An operation is *rejected* if the node served it, but the data made it fail (errors 20 and 22).
+    After any other failure, including a read that timed out, the service was *unavailable*.
+    """
+    if completion.type != "fail":
+        return "ok" if completion.type == "ok" else "unknown"
+    is_rejected = error_code(completion.error) in NOT_FOUND_ERRORS | MISMATCH_ERRORS
+    return "rejected" if is_rejected else "unavailable"
+
+
+def error_code(error: Any) -> str | int | None:
+    """Returns the name or the number of an error: 22 for `[22 "text"]`; "" for other forms."""
+    if isinstance(error, list | tuple) and error:
+        error = error[0]
+    if isinstance(error, Keyword | str):  # JSON made of EDN may keep a keyword's colon
+        error = str(error).removeprefix(":")
+    return error if isinstance(error, str | int | None) else ""
 
 
 def shorten(text: str, length: int) -> str:

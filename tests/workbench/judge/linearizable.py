@@ -7,53 +7,100 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from ..files.edn import identity, keyed
+from ..files.edn import Keyword, List, TaggedMap, identity, keyed
 from ..files.finding import Finding
-from ..files.history import Op, by_key, operations, show
+from ..files.history import Op, Operation, by_key, operations, show
 from . import drawing
-from .register import DEFAULT_ASSUMPTIONS, DEFAULT_BUDGET, Analysis, Assumptions, analyse
-from .verdict import UNKNOWN, Verdict, merge
+from .register import DEFAULT_ASSUMPTIONS, DEFAULT_BUDGET, Analysis, Assumptions, Evidence, analyse
+from .verdict import UNKNOWN, Results, Verdict, merge
 
 MAELSTROM_IGNORES_NOTE = ". The real Maelstrom's checker ignores errors 20 and 22, and reads of nil"
+LENIENT_NOTE = (
+    '.\nThe real Maelstrom ignores "key does not exist" (error 20) and misses this; --lenient '
+    "gives its verdict."
+)
 
 
 def check(
-    ops: Sequence[Op], budget: int = DEFAULT_BUDGET, assumptions: Assumptions = DEFAULT_ASSUMPTIONS
+    ops: Sequence[Op],
+    budget: int = DEFAULT_BUDGET,
+    assumptions: Assumptions = DEFAULT_ASSUMPTIONS,
+    lenient: bool = False,
 ) -> Verdict:
-    """Judges a history of a register, or of a register for each key.
+    """Checks a history of one register, or of a register for each key.
 
-    If only errors 20 and 22 and reads of nil contradict a key's other answers, the key is valid,
-    with a warning. The reason for an invalid key is one that the real Maelstrom sees, too.
+    Error 20 is an observation that the key is absent, unless `lenient` asks for Knossos's verdict.
+    A contradiction that depends on other evidence that Knossos ignores is only a warning.
     """
-    valid: dict[Any, bool | None] = {}
+    analyses: dict[Any, Analysis] = {}
     findings: list[Finding] = []
     files: dict[str, str] = {}
+    lenient_note = LENIENT_NOTE
     for key, events in by_key(ops).items():
         name = "the register" if key is None else f"key {show(key)}"
-        analysis = analyse(events, budget, assumptions, name)
-        if analysis.valid is False:
-            lenient = analyse(events, budget, replace(assumptions, strict=False), name)
-            if lenient.valid is not False:
-                findings.append(_finding(analysis, "warning", MAELSTROM_IGNORES_NOTE))
-            analysis = lenient
-        valid[key] = analysis.valid
+        analysis = strictest = analyse(events, budget, assumptions, name)
+        note = ""
+        if strictest.valid is False:
+            knossos = replace(assumptions, evidence=Evidence.KNOSSOS)
+            analysis = analyse(events, budget, knossos, name)
+            if analysis.valid is not False and not lenient:
+                not_found = replace(assumptions, evidence=Evidence.NOT_FOUND)
+                analysis = analyse(events, budget, not_found, name)
+                if analysis.valid is False:
+                    note, lenient_note = lenient_note, ""  # once is enough
+            if analysis.valid is not False:
+                findings.append(_finding(strictest, "warning", MAELSTROM_IGNORES_NOTE))
+        analyses[key] = analysis
         if analysis.valid is not True:
-            findings.append(_finding(analysis, "reason"))
+            findings.append(_finding(analysis, "reason", note))
         if analysis.valid is False:
             svg = drawing.orders(name, operations(events), analysis)
             files[f"independent/{show(key)}/linear.svg"] = svg
     entries = {
-        "results": {key: keyed({"valid?": UNKNOWN if verdict is None else verdict})
-                    for key, verdict in valid.items()},
-        "failures": [key for key, verdict in valid.items() if verdict is False],
-    }  # fmt: skip
+        "results": {key: _key_results(analysis) for key, analysis in analyses.items()},
+        "failures": [key for key, analysis in analyses.items() if analysis.valid is False],
+    }
     findings.sort(key=lambda finding: not finding.operations)  # invalid keys before unknown ones
-    return Verdict.of(merge(valid.values()), entries, findings, files)
+    valid = merge(analysis.valid for analysis in analyses.values())
+    return Verdict.of(valid, entries, findings, files)
 
 
 def _finding(analysis: Analysis, severity: str, more: str = "") -> Finding:
     indices = tuple(operation.start_index for operation in analysis.witnesses)
-    return Finding(analysis.why + more, severity=severity, operations=indices)
+    return Finding(analysis.why + more, severity=severity, operations=indices, is_safety=True)
+
+
+def _key_results(analysis: Analysis) -> Results:
+    """Returns the results for one key, with the names that Knossos uses."""
+    valid = UNKNOWN if analysis.valid is None else analysis.valid
+    configs = List(
+        keyed({
+            "model": TaggedMap("knossos.model.CASRegister", keyed({"value": config.value})),
+            "last-op": _op_map(config.last_op) if config.last_op else None,
+            "pending": [_op_map(op) for op in config.pending],
+        })
+        for config in analysis.configs
+    )  # fmt: skip
+    linearizable: dict[str, Any] = {"valid?": valid, "configs": configs}
+    if analysis.valid is False:
+        linearizable["op"] = _op_map(analysis.witnesses[0])
+    else:
+        linearizable["final-paths"] = List()
+    timeline = keyed({"valid?": True})
+    return keyed({"linearizable": keyed(linearizable), "timeline": timeline, "valid?": valid})
+
+
+def _op_map(op: Operation) -> Results:
+    """Returns an operation's completion, or its invocation if its outcome is unknown."""
+    is_pending = op.end_index is None
+    return keyed({
+        "process": op.process,
+        "type": Keyword("invoke" if is_pending else op.type),
+        "f": Keyword(op.f),
+        "value": op.value,
+        "index": op.start_index if is_pending else op.end_index,
+        "time": op.start if is_pending else op.end,
+    })  # fmt: skip
 
 
 def first_values(ops: Sequence[Op]) -> list[Any]:

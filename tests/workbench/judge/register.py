@@ -19,8 +19,8 @@ Facts that follow from a completion:
 | info, or no completion  | nothing                  | it may take effect later, or never   |
 
 Knossos, the checker of the real Maelstrom, drops all failed operations (knossos.history/complete),
-and allows any read of nil (knossos.model/cas-register). So a contradiction that needs error 20 or
-22, or a read of nil, is only a warning here.
+and allows any read of nil (knossos.model/cas-register). `Evidence` selects how much of the table
+counts.
 
 Null and absent are two states, and only absent explains error 20. A read of nil, or a cas from nil,
 fits both states, because stores without error 20 return nil for an absent key. Values are compared
@@ -44,11 +44,21 @@ import math
 from bisect import bisect
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from enum import IntEnum
 from heapq import heappop, heappush
 from typing import Any
 
-from ..files.edn import Keyword, identity
-from ..files.history import HistoryError, Op, Operation, operations, show
+from ..files.edn import identity
+from ..files.history import (
+    MISMATCH_ERRORS,
+    NOT_FOUND_ERRORS,
+    HistoryError,
+    Op,
+    Operation,
+    error_code,
+    operations,
+    show,
+)
 from .verdict import at
 
 DEFAULT_BUDGET = 1_200_000  # configurations kept in memory; each takes some 400 bytes
@@ -58,12 +68,17 @@ MAX_PATH_STEPS = 8
 
 ABSENT = 0  # the state of a register that was never written
 NULL = 1
-NOT_FOUND_ERRORS = {20, "key-does-not-exist"}
-MISMATCH_ERRORS = {22, "precondition-failed"}
-
 
 CAS_NO_EFFECT = "nothing"
 CAS_MISMATCH = "mismatch"
+
+
+class Evidence(IntEnum):
+    """Which completions count as observations of the register. Each level includes the previous."""
+
+    KNOSSOS = 0  # ok operations, except reads of nil
+    NOT_FOUND = 1  # error 20
+    ALL = 2  # error 22, and reads of nil
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +89,7 @@ class Assumptions:
     # Meaning of a failed cas without an error. CAS_NO_EFFECT: the cas had no effect. CAS_MISMATCH:
     # also, the register held another value, and a read of nil proves that it held no value.
     failed_cas: str = CAS_NO_EFFECT
-    strict: bool = True  # whether errors 20 and 22 and reads of nil say something
+    evidence: Evidence = Evidence.ALL
 
 
 DEFAULT_ASSUMPTIONS = Assumptions()
@@ -90,6 +105,15 @@ class Step:
     problem: str = ""  # why the step is impossible; "" if it is possible
 
 
+@dataclass(frozen=True, slots=True)
+class FinalConfig:
+    """A state in which the search ended, as in Knossos's :configs."""
+
+    value: Any  # of the register; None if the key is absent
+    last_op: Operation | None  # the last ok operation that was placed
+    pending: Sequence[Operation]  # operations with an unknown outcome that were not placed
+
+
 @dataclass(frozen=True)
 class Analysis:
     """The verdict on one key."""
@@ -100,6 +124,8 @@ class Analysis:
     witnesses: Sequence[Operation] = ()
     # The last steps of the longest orders. Each path ends with the impossible step.
     final_paths: Sequence[Sequence[Step]] = ()
+    # The end of the order that was found or, in an invalid history, the ends of the longest orders.
+    configs: Sequence[FinalConfig] = ()
 
 
 @dataclass(slots=True)
@@ -176,17 +202,19 @@ class Register:
             old, new = value
             return Rule(operation, self._states_showing(old), self._state(new))
         if f == "read" and type == "ok":
-            if value is None and not (self.assumptions.strict or self._cas_fails_on_mismatch):
+            nil_counts = self.assumptions.evidence is Evidence.ALL or self._cas_fails_on_mismatch
+            if value is None and not nil_counts:
                 return None
             return Rule(operation, self._states_showing(value), None)
         return None
 
     def _failure_rule(self, operation: Operation) -> Rule | None:
-        error, is_evidence = error_code(operation.error), self.assumptions.strict
-        if operation.f in ("read", "cas") and is_evidence and error in NOT_FOUND_ERRORS:
+        error, evidence = error_code(operation.error), self.assumptions.evidence
+        if operation.f != "write" and evidence >= Evidence.NOT_FOUND and error in NOT_FOUND_ERRORS:
             return Rule(operation, frozenset([ABSENT]), None)
         if operation.f != "cas":
             return None
+        is_evidence = evidence is Evidence.ALL
         if error is None:
             is_evidence, error = self._cas_fails_on_mismatch, 22
         if is_evidence and error in MISMATCH_ERRORS:
@@ -238,15 +266,6 @@ class Register:
         return "absent" if state == ABSENT else show(self.values[state])
 
 
-def error_code(error: Any) -> str | int | None:
-    """Returns the name or the number of an error: 22 for `[22 "text"]`; "" for other forms."""
-    if isinstance(error, list | tuple) and error:
-        error = error[0]
-    if isinstance(error, Keyword | str):  # JSON made of EDN may keep a keyword's colon
-        error = str(error).removeprefix(":")
-    return error if isinstance(error, str | int | None) else ""
-
-
 # A link of a tried order: the previous link, the rules placed in this one, the state after it. The
 # rules are one that changes the register, or some that observe it.
 Link = tuple["Link | None", list[Rule], int]
@@ -295,9 +314,9 @@ def _search(
     while steps:
         for step in steps:
             step = _observe(register, candidates, step)
-            level, mask, state, used, _ = step
+            level, mask, state, used, link = step
             if level == len(register.known):
-                return Analysis(True)
+                return Analysis(True, configs=[_final_config(register, link, math.inf)])
             before = seen.get((level, mask, state), [])
             if any(other & used == other for other in before):
                 continue  # dominated by a visited configuration (Lowe's memoization)
@@ -395,7 +414,25 @@ def _explain_failure(register: Register, failed: Rule, dead_ends: dict[int, Link
         problem = register.describe_conflict(failed, register.describe_state(state))
         paths.append([*_last_steps(register, link), Step(operation, text, text, problem)])
     witnesses = [op for op in (operation, *writes, *observers, failed_write) if op]
-    return Analysis(False, why, witnesses, paths)
+    configs = [_final_config(register, link, operation.end_index or 0) for _, link in ends]
+    return Analysis(False, why, witnesses, paths, configs)
+
+
+def _final_config(register: Register, last: Link, end_index: float) -> FinalConfig:
+    """Returns the end of a tried order, which has reached this event of the history."""
+    placed: list[Operation] = []  # latest first
+    link: Link | None = last
+    while link:
+        link, rules, _ = link
+        placed += [rule.operation for rule in reversed(rules)]
+    placed_indices = {op.start_index for op in placed}
+    unknown = (rule.operation for rule in register.unknown)
+    unplaced = (op for op in unknown if op.start_index not in placed_indices)
+    return FinalConfig(
+        value=register.values[last[2]],
+        last_op=next((op for op in placed if op.type == "ok"), None),
+        pending=[op for op in unplaced if op.start_index < end_index],
+    )
 
 
 def _last_change(link: Link | None) -> Operation | None:

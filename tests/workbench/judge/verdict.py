@@ -101,7 +101,7 @@ def missing(text: str, *events: Op) -> Finding:
 
 def warning(text: str, *events: Op) -> Finding:
     """Returns a finding on a fault that leaves the history valid."""
-    return replace(reason(text, *events), severity="warning")
+    return replace(reason(text, *events), severity="warning", is_safety=True)
 
 
 def merge(verdicts: Iterable[Any]) -> bool | None:

@@ -10,7 +10,7 @@ from datetime import datetime, timezone
 from statistics import median_low
 
 from ..clock import SECOND, milliseconds
-from ..files.history import Op, paired, shorten, to_txt
+from ..files.history import Op, outcome, paired, shorten, to_txt
 from ..files.life import leader
 from .record import Record
 
@@ -103,7 +103,7 @@ class Progress:
         self._record = record
         self._events_read = 0
         self._invocations: dict[int | str, Op] = {}  # invocations of the operations in progress
-        self._completions: Counter[str] = Counter()  # completed operations by type
+        self._completions: Counter[str] = Counter()  # completed operations by outcome
         self._latencies: deque[int] = deque(maxlen=LATENCY_WINDOW_OPS)  # latencies in ns
 
     def line(self, now: int, faults: str) -> str:
@@ -111,13 +111,14 @@ class Progress:
         events = self._record.history[self._events_read :]
         self._events_read += len(events)
         for op, invocation in paired(events, self._invocations):
-            self._completions[op.type] += 1
+            self._completions[outcome(op)] += 1
             if op.type == "ok":
                 self._latencies.append(op.time - invocation.time)
         seconds, total = now / SECOND, self._completions.total()
         parts = [f"{seconds:.0f} of {self._record.options.time_limit:g} s", f"{total:,} operations"]
         if total and seconds:
-            parts += [f"{self._completions['ok'] / total:.0%} ok", f"{total / seconds:,.1f}/s"]
+            served = self._completions["ok"] + self._completions["rejected"]
+            parts += [f"{served / total:.0%} served", f"{total / seconds:,.1f}/s"]
         if self._latencies:
             parts.append(f"{milliseconds(median_low(self._latencies))} ms")
         if leadership := leader(self._record.states):

@@ -36,6 +36,11 @@ for a small run.
 MAX_NODES = 250  # a node takes 4 open files, and a run can have 1,024
 DEFAULT_NODES = ("n1", "n2", "n3", "n4", "n5")
 MAX_CLIENTS = 10_000
+LENIENT_HELP = (
+    'lin-kv: ignore "key does not exist" (error 20), as the real Maelstrom does, even if it proves '
+    "that a write was lost"
+)
+DATA_DIR_VARIABLE = "MAELSTROM_DATA_DIR"
 MAX_PRINTED_OPS = 20  # a run with more operations prints them only with --verbose
 
 
@@ -87,6 +92,9 @@ class Options(Settings):
     nemesis_interval: float = option(
         type=partial(amount, least=0.001), default=10, metavar="SECONDS",
         help="average time between two steps of the nemesis; default: %(default)s")
+    data_dirs: bool = option(action="store_true",
+        help=f"* give each node a folder in ${DATA_DIR_VARIABLE}, new for the run and kept across "
+        "restarts; implied by --nemesis kill")
     loss: float = option(type=probability, default=0.03, metavar="P",
         help="* probability that --nemesis loss drops a message between nodes; default: "
         "%(default)s")
@@ -105,6 +113,7 @@ class Options(Settings):
     strict: bool = option(action="store_true",
         help="* fail the test for what the real Maelstrom lets pass and the bench warns of, such "
         "as malformed replies")
+    lenient: bool = option(action="store_true", help=f"* {LENIENT_HELP}")
 
     simulate: bool = option(
         group="simulation: for programs on node.py, in virtual time", action="store_true",
@@ -173,6 +182,11 @@ class Options(Settings):
         """How long a client waits for a reply."""
         return WORKLOADS[self.workload].timeout or max(1.0, 10 * self.latency / 1000)
 
+    @property
+    def has_data_dirs(self) -> bool:
+        """Whether each node gets a folder for state that must survive a kill."""
+        return self.data_dirs or "kill" in self.nemesis
+
     def node_of(self, process: int) -> str:
         """Returns the node that a process talks to."""
         return self.node_ids[process % self.concurrency % self.node_count]
@@ -232,6 +246,7 @@ def words(options: Options) -> list[str]:
     path = os.path.relpath(options.bin)
     values = {**vars(options), "bin": options.bin if path.startswith("..") else path}
     del values["node_count" if len(options.nodes) == options.node_count else "nodes"]
+    values["data_dirs"] = options.data_dirs and "kill" not in options.nemesis
     argv = []
     for action in parser()._actions:
         value = values.get(action.dest)

@@ -184,7 +184,7 @@ class Search:
         seconds = record.options.search or _default_seconds(record)
         if not seconds:
             if (get(record.results, "availability", "ok-fraction") or 0) > HEALTHY_OK_SHARE:
-                self._console.print("Rare faults may hide here: --search 60 looks for them.")
+                self._console.print("A passing run can miss rare bugs: --search 60 looks for them.")
             return
         with suppress(Interrupted), interruptible():
             what = "Looking for a small test that fails" + (", too" if wanted else "")

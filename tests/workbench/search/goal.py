@@ -40,6 +40,7 @@ class Goal:
             request.given, test_count=1, availability=None, verbose=False,
             log_stderr=False, log_net_send=False, log_net_recv=False, notes=(), command=(),
             search=None, small=True, quiet=False,
+            data_dirs=request.given.has_data_dirs,  # even in a trial without kills
         )  # fmt: skip
         self.startup = request.startup
         self.deadline = time.monotonic() + request.seconds

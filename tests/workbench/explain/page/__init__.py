@@ -21,11 +21,11 @@ from ...judge.drawing import tag
 from ...judge.verdict import VERDICT_WORDS, get
 from ...run.arguments import amount, program
 from ...run.record import Record
-from .. import contradiction, explain
+from .. import contradiction, explain, safety_warnings
 from ..listing.exchanges import choose_exchanges, remarks
 from ..listing.lines import of_network
 from ..listing.weights import heaviest, weigh
-from ..summary import table
+from ..summary import legend, served_fraction, table
 from . import charts
 from .charts import seconds
 from .diagram import CLIENTS_LANE, diagram
@@ -89,7 +89,7 @@ def html(window: Window) -> str:
     is_traffic_first = record.valid is False and not small_run
     traffic_above, traffic_below = (traffic, "") if is_traffic_first else ("", traffic)
     return document(title, "\n".join([
-        *_verdict(record, title), small_run, why, traffic_above, *_figures(window),
+        *_verdict(window, title), small_run, why, traffic_above, *_figures(window),
         *_overview(window), traffic_below, *_processes(window), *_files(record.folder),
     ]))  # fmt: skip
 
@@ -105,10 +105,13 @@ def document(title: str, body: str) -> str:
 """
 
 
-def _verdict(record: Record, title: str) -> Iterator[str]:
+def _verdict(window: Window, title: str) -> Iterator[str]:
+    record = window.record
     word = VERDICT_WORDS[record.valid]
     only_small_run_fails = record.valid and (record.folder / store.SMALL_RUN_FOLDER).exists()
     caveat = ", but a small run fails" if only_small_run_fails else ""
+    if record.valid and not caveat and (warnings := safety_warnings(window.findings)):
+        caveat = f", with {warnings}"
     badge = tag("b", word + caveat, class_="unknown" if caveat else word)
     yield tag("h1", f"{badge} {escape(title)}")
     if command := store.command(record.folder):
@@ -195,9 +198,8 @@ def _figures(window: Window) -> Iterator[str]:
         if isinstance(latency, (int, float)) and not get(results, "workload", "lost"):
             figures.append((f"{word} (stable)", f"{latency:,} ms"))
     if window.operations:
-        ok_count = sum(op.type == "ok" for op in window.operations)
         figures.insert(0, ("Operations", f"{len(window.operations):,}"))
-        figures.insert(1, ("Of them ok", f"{ok_count / len(window.operations):.1%}"))
+        figures.insert(1, ("Served", f"{served_fraction(window.operations):.1%}"))
     if figures:
         cards = (tag("div", tag("strong", number) + escape(word)) for word, number in figures)
         yield tag("div", "".join(cards), class_="figures")
@@ -205,7 +207,7 @@ def _figures(window: Window) -> Iterator[str]:
         head, *rows = table(window.operations)
         lines = [_row("th", head), *(_row("td", row) for row in rows)]
         yield tag("div", tag("table", "".join(lines)), class_="scroll")
-        note = "Latencies are those of ok operations, in ms."
+        note = legend(window.operations)
         if len(window.operations) > 2 * charts.SAMPLE_SIZE:
             note += " Of each type of operations, a sample and the slowest ones are drawn."
         yield tag("p", note, class_="note")

@@ -14,7 +14,7 @@ from html import escape
 
 from ...clock import MILLISECOND, SECOND, milliseconds
 from ...files import edn
-from ...files.history import OUTCOME_WORDS, Operation, shorten
+from ...files.history import OUTCOMES, Operation, outcome, shorten
 from ...judge.drawing import svg_title, tag
 from .window import Fault, Window
 
@@ -89,7 +89,7 @@ class Chart:
     def legend(self) -> str:
         """Returns the meanings of the colours that the chart has."""
         words = {"leader": "", "candidate": "", "follower": "", "paused": "", "down": ""}
-        words |= {"fault": "", **OUTCOME_WORDS, "named": "named in the verdict"}
+        words |= {"fault": "", **dict.fromkeys(OUTCOMES, ""), "named": "named in the verdict"}
         entries = [
             tag("span", tag("i", class_=kind) + (word or kind))
             for kind, word in words.items()
@@ -134,8 +134,8 @@ def _roles(chart: Chart, window: Window) -> None:
 
 def _operations_to_draw(window: Window) -> Iterator[Operation]:
     """Yields the operations to draw. If a type has many: a sample, and the slowest ones."""
-    for type in OUTCOME_WORDS:
-        ops = [op for op in window.operations if op.type == type]
+    for name in OUTCOMES:
+        ops = [op for op in window.operations if outcome(op) == name]
         if len(ops) > 2 * SAMPLE_SIZE:
             yield from ops[:: len(ops) // SAMPLE_SIZE]
             ops = nlargest(SAMPLE_SIZE, ops, key=lambda op: op.latency)
@@ -158,8 +158,8 @@ def _latencies(chart: Chart, window: Window) -> None:
         chart.line(y(latency_ms * MILLISECOND), f"{latency_ms:g} ms")
     for op in _operations_to_draw(window):
         place = {"cx": f"{chart.x(op.start)}%", "cy": y(op.latency), "r": 2.2}
-        chart.kinds.setdefault(op.type)
-        chart.parts.append(tag("circle", svg_title(_tooltip(op)), **place, class_=op.type))
+        chart.kinds.setdefault(outcome(op))
+        chart.parts.append(tag("circle", svg_title(_tooltip(op)), **place, class_=outcome(op)))
 
 
 def _rate(chart: Chart, ops: Iterable[Operation]) -> None:
@@ -169,16 +169,16 @@ def _rate(chart: Chart, ops: Iterable[Operation]) -> None:
     bins: dict[int, Counter[str]] = defaultdict(Counter)
     for op in ops:
         if op.end <= chart.end:
-            bins[min(RATE_BINS - 1, int((op.end - chart.start) / width))][op.type] += 1
+            bins[min(RATE_BINS - 1, int((op.end - chart.start) / width))][outcome(op)] += 1
     peak = max((counts.total() for counts in bins.values()), default=1)
     chart.line(top + 12, f"{peak * SECOND / width:,.0f}/s")
     for place, counts in sorted(bins.items()):
         start, y = chart.start + width * place, top + 68.0
-        for kind, word in OUTCOME_WORDS.items():
+        for kind in OUTCOMES:
             if counts[kind]:
                 height = 56 * counts[kind] / peak
                 y -= height
-                tooltip = f"{counts[kind] * SECOND / width:,.1f}/s {word} at {seconds(start)}"
+                tooltip = f"{counts[kind] * SECOND / width:,.1f}/s {kind} at {seconds(start)}"
                 end = start + 0.9 * width
                 chart.bar(round(y, 1), round(height, 1), start, end, kind, tooltip)
 
@@ -195,7 +195,7 @@ def processes(window: Window) -> Chart:
     named_indices = {op.start_index for op in window.named_operations}
     for op in [*_operations_to_draw(window), *window.named_operations]:
         if (row := row_of[op.process]) < MAX_PROCESS_ROWS:
-            kind = op.type
+            kind = outcome(op)
             if op.start_index in named_indices:
                 chart.kinds.setdefault("named")
                 kind += " named"
@@ -227,6 +227,6 @@ def _tooltip(op: Operation) -> str:
     error = "" if op.error is None else f", {shorten(edn.dumps(op.error), MAX_TOOLTIP_CHARS)}"
     return (
         f"process {op.process}: {shorten(str(op), MAX_TOOLTIP_CHARS)}\n"
-        f"{OUTCOME_WORDS[op.type]} after {milliseconds(op.latency)} ms{error}\n"
+        f"{outcome(op)} after {milliseconds(op.latency)} ms{error}\n"
         f"at {seconds(op.start)}, event {op.start_index}"
     )

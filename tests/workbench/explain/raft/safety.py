@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from ...files.finding import Finding
 from ...run.record import Record
@@ -37,7 +38,7 @@ def breaches(record: Record, messages: Sequence[Message]) -> list[Finding]:
         knowledge.send(message)
         observers = elections, leader_logs, follower_logs, commits, reads
         if findings := [finding for observer in observers for finding in observer.send(message)]:
-            return findings
+            return [replace(finding, is_safety=True) for finding in findings]
     return []
 
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
 from ...clock import Aborted, Tasks, seeded_rng
 from ...files import life
@@ -13,6 +15,7 @@ from ...files.node_log import NodeLog
 from ..client import Client, Malformed, NoReply, Refused
 from ..console import Console
 from ..network import Network
+from ..options import DATA_DIR_VARIABLE
 from ..record import Pipes, Record
 from . import advice
 from .advice import Advice
@@ -61,11 +64,15 @@ class Cluster:
             log = NodeLog(folder / "node-logs", node_id, 6 if options.simulate else 3)
             on_stdout = partial(self._on_stdout, node_id)
             on_stderr = partial(self._on_stderr, node_id)
-            self.nodes[node_id] = (
-                Process(node_id, command, log, self._guard, on_stdout, on_stderr)
-                if self._guard
-                else SimulatedNode(node_id, command, log, options, on_stdout, on_stderr, self.nodes)
-            )
+            env = _environment(folder / "data" / node_id if options.has_data_dirs else None)
+            node: Process | SimulatedNode
+            if self._guard:
+                node = Process(node_id, command, env, log, self._guard, on_stdout, on_stderr)
+            else:
+                node = SimulatedNode(
+                    node_id, command, env, log, options, on_stdout, on_stderr, self.nodes
+                )
+            self.nodes[node_id] = node
 
     async def start(self) -> None:
         """Starts all nodes, the first one a little later than the others."""
@@ -150,3 +157,14 @@ class Cluster:
             self._states[node_id] = state
         if self._options.log_stderr:
             self._console.info(f"{node_id} stderr", text)
+
+
+def _environment(data_dir: Path | None) -> dict[str, str]:
+    """Returns a node's environment variables, and creates its data folder if it has one."""
+    # The launcher fixes the hash seed for simulations only. An inherited folder would be shared.
+    private = ("PYTHONHASHSEED", DATA_DIR_VARIABLE)
+    env = {name: value for name, value in os.environ.items() if name not in private}
+    if data_dir:
+        data_dir.mkdir(parents=True)
+        env[DATA_DIR_VARIABLE] = str(data_dir.absolute())
+    return env

@@ -76,11 +76,11 @@ class Process:
     """
 
     def __init__(
-        self, node_id: str, command: Sequence[str], log: NodeLog, guard: Guard,
+        self, node_id: str, command: Sequence[str], env: dict[str, str], log: NodeLog, guard: Guard,
         on_stdout: Callable[[bytes], object], on_stderr: Callable[[str], object],
     ) -> None:  # fmt: skip
         self.node_id, self.log = node_id, log
-        self._command, self._guard = command, guard
+        self._command, self._env, self._guard = command, env, guard
         self._on_stdout, self._on_stderr = on_stdout, on_stderr
         self._process: subprocess.Popen[bytes] | None = None
         self._unwritten = bytearray()  # bytes for stdin that the pipe has not taken yet
@@ -96,11 +96,10 @@ class Process:
         together with its children.
         """
         pipe = subprocess.PIPE
-        env = {name: value for name, value in os.environ.items() if name != "PYTHONHASHSEED"}
         try:
             self._process = process = subprocess.Popen(
                 self._command, stdin=pipe, stdout=pipe, stderr=pipe, bufsize=0,
-                cwd=tempfile.gettempdir(), env=env, preexec_fn=self._guard.join,
+                cwd=tempfile.gettempdir(), env=self._env, preexec_fn=self._guard.join,
             )  # fmt: skip
         except OSError as error:
             why = advice.describe_exec_error(self._command[0], error)

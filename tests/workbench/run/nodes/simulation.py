@@ -79,13 +79,13 @@ class SimulatedNode:
     """
 
     def __init__(
-        self, node_id: str, argv: list[str], log: NodeLog, options: Options,
+        self, node_id: str, argv: list[str], env: dict[str, str], log: NodeLog, options: Options,
         on_stdout: Callable[[bytes], object], on_stderr: Callable[[str], object],
         peers: Mapping[str, Any],
     ) -> None:  # fmt: skip
         self.node_id, self.log = node_id, log
         self.node: VirtualNode | None = None  # the current incarnation; None while dead
-        self._argv, self._options = argv, options
+        self._argv, self._env, self._options = argv, env, options
         self._on_stdout, self._on_stderr, self._peers = on_stdout, on_stderr, peers
         self._random = seeded_rng(options.seed, f"machine {node_id}")
         self._clock = Clock(self._random.uniform(0, MAX_CLOCK_OFFSET_SECONDS))
@@ -118,6 +118,7 @@ class SimulatedNode:
         self._stand_ins = StandIns(
             [*self._argv],  # a copy, because a program may change sys.argv
             (node_module, "Node", MachineNode),
+            (os, "environ", {**self._env}),
             (sys, "stdout", LineWriter(self._print)),
             (sys, "stderr", LineWriter(self._log_stderr)),
             (sqlite3, "connect", self._connect),

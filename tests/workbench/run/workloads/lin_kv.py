@@ -108,4 +108,5 @@ class LinKv(Workload):
         return value
 
     def check(self, history: Sequence[Op]) -> Verdict:
-        return linearizable.check(history, self.settings.budget, self.settings.assumptions)
+        settings = self.settings
+        return linearizable.check(history, settings.budget, settings.assumptions, settings.lenient)

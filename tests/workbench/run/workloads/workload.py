@@ -37,6 +37,7 @@ class Settings:
     consistency_models: tuple[str, ...] = ("strict-serializable",)
     recovery: float = 10.0  # seconds of quiet before the final operations
     budget: int = DEFAULT_BUDGET  # configurations that the check of lin-kv visits for each key
+    lenient: bool = False  # whether lin-kv ignores error 20, as the real Maelstrom does
     # Facts about the registers of lin-kv.
     assumptions: Assumptions = field(default_factory=Assumptions)
 
