@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import shlex
 import shutil
@@ -14,7 +15,10 @@ import pytest
 from terminal import ENVIRONMENT, ROOT, maelstrom, runnable
 from world import World
 
-README = (ROOT / "README.md").read_text()
+from raft import Map
+
+FRONT_PAGE = (ROOT / "README.md").read_text()
+README = (ROOT / "tests" / "workbench" / "README.md").read_text()
 NODES = (ROOT / "tests" / "nodes" / "README.md").read_text()
 COMMAND = r"^    \./maelstrom (test|check) (.*)$"
 FILE = r"[Ss]ave (?:this|it) as `([^`]+)`.*\n\n```\w+\n([^`]*)```"
@@ -49,7 +53,8 @@ def test_each_command_does_what_readme_says(tmp_path: Path) -> None:
     solution = "#!/usr/bin/env python3\nfrom raft import Server\nServer().node.main()\n"
     for name, text in [("kv.py", solution), *re.findall(FILE, README)]:
         runnable(folder / name, text)
-    commands = [" ".join(match) for match in re.findall(COMMAND, README + NODES, re.MULTILINE)]
+    pages = re.sub(r" \\\n +", " ", FRONT_PAGE + README + NODES)
+    commands = [" ".join(match) for match in re.findall(COMMAND, pages, re.MULTILINE)]
     tests = [command for command in commands if "--bin echo/node" not in command]  # that is in Go
     assert len(tests) >= 17
     with ThreadPoolExecutor(AT_ONCE) as pool:
@@ -58,6 +63,12 @@ def test_each_command_does_what_readme_says(tmp_path: Path) -> None:
         ):
             assert status == any(word in command for word in INVALID), f"{command}\n{out[-3000:]}"
     assert run(folder, "check store/latest")[0] != 255
+
+
+def test_the_front_page_quotes_map_apply() -> None:
+    quote = re.findall(r"```python\n([^`]*)```", FRONT_PAGE)[0]
+    source = iter(line.strip() for line in inspect.getsource(Map.apply).splitlines())
+    assert all(line.strip() in source for line in quote.splitlines())  # in the same order
 
 
 def test_the_example_in_go_does_what_readme_says(tmp_path: Path) -> None:
