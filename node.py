@@ -4,10 +4,14 @@
     node.on("echo", lambda msg: node.reply(msg, {"type": "echo_ok", "echo": msg["body"]["echo"]}))
     node.main()
 
-This is the tutorial's node.rb, with one difference. Ruby starts a thread for each message; this
-node works in *turns*. A turn takes the node's lock, handles the messages that have arrived (on the
-main thread) or the timers that are due (on the timer thread), calls the `on_drained` handlers, and
-only then writes what was sent. So a node can save its state before anybody hears about it.
+Read it beside the tutorial's node.rb, whose methods come first, in the same order. The main
+difference: Ruby starts a thread for each message, while this node works in *turns*. A turn takes
+the node's lock, handles the messages that have arrived (on the main thread) or the timers that are
+due (on the timer thread), calls the `on_drained` handlers, and only then writes what was sent. So a
+node can save its state before anybody hears about it.
+
+Also unlike node.rb, RPCs time out, messages that arrive before init wait for it, and bad input gets
+an error reply or a log line, but never stops the node.
 """
 
 from __future__ import annotations
@@ -93,13 +97,14 @@ class Node:
         self._outbox: list[str] = []  # the lines that this turn has sent
         self._deferred: deque[Action] = deque()  # calls from other threads, for the next turn
         self._wakeup = threading.Event()  # wakes the timer thread
+        self._stdout = 1  # the file descriptor for messages
 
     # The methods of node.rb
 
-    def log(self, text: str) -> None:
+    def log(self, text: object) -> None:
         """Writes a line to stderr, which Maelstrom saves in node-logs/."""
         with suppress(OSError, ValueError):  # stderr is closed
-            sys.stderr.write(text + "\n")
+            sys.stderr.write(f"{text}\n")
 
     @overload
     def on(self, type: str, handler: AnyHandler, *, blocking: bool = False) -> AnyHandler: ...
@@ -124,6 +129,10 @@ class Node:
             self._handlers[type] = handler
         return handler
 
+    def on_init(self, handler: Action) -> None:
+        """Calls handler() once, when the node ids are known and before init_ok is sent."""
+        self._init_handlers.append(handler)
+
     def every(self, seconds: float, action: Action) -> Timer:
         """Calls action() periodically, `seconds` after its previous call, but not before init."""
         return self.after(seconds, action, period=seconds)
@@ -131,6 +140,11 @@ class Node:
     def send(self, dest: str, body: Body) -> None:
         """Sends a message when the turn ends. Raises TypeError or ValueError if it is not JSON."""
         self._in_turn(self._outbox.append, self._format(dest, body))
+
+    def broadcast(self, body: Body, dests: Iterable[str] | None = None) -> None:
+        """Sends a message to these nodes; by default to every other node."""
+        for dest in self.other_node_ids if dests is None else dests:
+            self.send(dest, body)
 
     def reply(self, request: Message, body: Body) -> None:
         """Replies to a request, unless it has no usable msg_id or this node has no id yet."""
@@ -174,7 +188,10 @@ class Node:
             self.rpc(node_id, body, callback, timeout)
 
     def sync_rpc(self, dest: str, body: Body, timeout: float = RPC_TIMEOUT) -> Body:
-        """Sends a request and returns the reply's body. Raises RPCError on an error or timeout."""
+        """Sends a request and returns the reply's body. Raises RPCError on an error or timeout.
+
+        Call it in a blocking handler, without holding `lock`: the reply needs a turn.
+        """
         if self._turn_thread == threading.get_ident():
             raise RuntimeError("sync_rpc would block the node: use @node.on(..., blocking=True)")
         replies = self._make_queue()
@@ -188,7 +205,7 @@ class Node:
     def main(self) -> None:
         """Handles messages until stdin closes. From now on, print() writes to stderr."""
         sys.stdout.flush()
-        self._stdout = os.dup(1)  # for messages only
+        self._stdout = os.dup(1)
         os.dup2(2, 1)  # loggers and child processes write to stderr too
         sys.stdout = sys.stderr
         self.on_init(lambda: self._start_thread(self._run_timers))
@@ -205,20 +222,11 @@ class Node:
 
     # Additions to node.rb
 
-    def broadcast(self, body: Body, dests: Iterable[str] | None = None) -> None:
-        """Sends a message to these nodes; by default to every other node."""
-        for dest in self.other_node_ids if dests is None else dests:
-            self.send(dest, body)
-
     def after(self, seconds: float, action: Action, period: float | None = None) -> Timer:
         """Calls action() in a later turn, `seconds` from now, but not before init."""
         timer = Timer(self.now() + seconds, action, period)
         self._in_turn(self._schedule, timer)
         return timer
-
-    def on_init(self, handler: Action) -> None:
-        """Calls handler() once, when the node ids are known and before init_ok is sent."""
-        self._init_handlers.append(handler)
 
     def on_drained(self, handler: Action) -> None:
         """Calls handler() before each turn's output is written. If it raises, the node exits."""
@@ -269,7 +277,7 @@ class Node:
                 kind = msg["body"]["type"]
                 self.log(f"the handler of {kind!r} returned a dict; send it with node.reply")
         except RPCError as error:
-            if "msg_id" not in msg["body"] or not self.node_id:  # there will be no reply
+            if msg["body"].get("msg_id") is None or not self.node_id:  # there will be no reply
                 self.log(str(error))
             self._call_logging_errors(self.reply, msg, error.to_json())
         except Exception as error:
@@ -295,9 +303,8 @@ class Node:
         self.node_id, self.node_ids = node_id, node_ids
         self.other_node_ids = [other for other in node_ids if other != node_id]
         while self._init_handlers:
-            self._init_handlers.popleft()()
-        if "msg_id" not in msg["body"]:
-            self.log("this init has no msg_id, so it gets no reply")
+            self._init_handlers[0]()  # if it raises, the next init message tries it again
+            self._init_handlers.popleft()
         self.reply(msg, {"type": "init_ok"})
         early, self._early = self._early or (), None
         for message in early:

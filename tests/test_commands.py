@@ -148,8 +148,8 @@ def test_a_lost_write_is_invalid_and_with_lenient_a_visible_warning(
         assert out.splitlines()[-2] == "Valid, but with 1 safety warning: see above."
     else:
         assert (status, badge, out.count("--lenient gives its verdict")) == (1, ["invalid"], 1)
-    history = "store/latest/history.edn"
-    assert maelstrom(folder, "check", history, *["--lenient"] * is_lenient)[0] == status
+    assert maelstrom(folder, "check", "store/latest")[0] == status
+    assert maelstrom(folder, "check", "store/latest/history.edn", "--lenient")[0] == 0
 
 
 COUNTS_STARTS = """\

@@ -93,8 +93,16 @@ def test_the_workbench_runs_where_the_real_one_cannot(clone: Clone) -> None:
     assert why() == f"{clone.installed} needs java, which is not on the PATH\n"
     real = clone.put(clone.bin / "maelstrom", "real")
     assert why(MAELSTROM="workbench") == "of $MAELSTROM\n"
-    for option in ("--seed=1", "-v", "--simulate"):
-        assert why(option) == f"the real one has no {option} (to run it anyway: MAELSTROM={real})\n"
+    for option in ("--seed=1", "-v", "--simulate", "--nemesis partition,kill"):
+        expected = f"the real one has no {option} (to run it anyway: MAELSTROM={real})\n"
+        assert why(*option.split()) == expected
+
+
+def test_the_real_maelstrom_gets_the_concurrency_that_lin_kv_needs(clone: Clone) -> None:
+    clone.put(clone.bin / "maelstrom", "real")
+    assert clone.run("test", "-w", "lin-kv")[1] == "real test --concurrency 2n -w lin-kv\n"
+    words = "test -w lin-kv --concurrency 4n --nemesis partition"
+    assert clone.run(*words.split())[1] == f"real {words}\n"
 
 
 def test_check_always_belongs_to_the_workbench(clone: Clone) -> None:

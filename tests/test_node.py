@@ -100,7 +100,7 @@ def test_messages_before_init_are_handled_after_it_in_order() -> None:
     assert [world.answer(msg_id) for msg_id in asked] == [{"type": "x_ok"}, {"type": "pong"}]
 
 
-def test_init_handlers_run_once_and_before_init_ok_leaves() -> None:
+def test_init_handlers_run_until_they_succeed_and_before_init_ok_leaves() -> None:
     world, node = lone(init=False)
     calls: list[object] = []
 
@@ -114,7 +114,7 @@ def test_init_handlers_run_once_and_before_init_ok_leaves() -> None:
     assert world.call("n1", INIT)["code"] == 13
     for _ in range(2):
         world.request("n1", INIT)
-    assert (calls, world.ready) == ([([], []), ([], [])], ["n1", "n1"])
+    assert (calls, world.ready) == ([([], [])] * 3, ["n1", "n1"])
 
 
 # Requests

@@ -81,7 +81,7 @@ class CheckOptions:
         return Settings(
             consistency_models=self.models or recorded_models,
             budget=self.budget,
-            lenient=self.lenient,
+            lenient=self.lenient or "--lenient" in store.command(recording.path.parent).split(),
             assumptions=Assumptions(self.initial, self.failed_cas or usual_meaning),
         )
 

@@ -87,8 +87,8 @@ class Options(Settings):
     latency_dist: str = option(choices=("constant", "uniform", "exponential"), default="constant",
         help="default: %(default)s")
     nemesis: tuple[str, ...] = option(type=partial(names, FAULTS), default=(), metavar="FAULTS",
-        help=f"faults, comma-separated: {', '.join(FAULTS)}; the real Maelstrom has no loss, "
-        f"duplicate and clock; {' and '.join(SIMULATION_FAULTS)} needs --simulate; default: none")
+        help=f"faults, comma-separated: {', '.join(FAULTS)}; Maelstrom 0.2.4 has only "
+        f"partition; {' and '.join(SIMULATION_FAULTS)} needs --simulate; default: none")
     nemesis_interval: float = option(
         type=partial(amount, least=0.001), default=10, metavar="SECONDS",
         help="average time between two steps of the nemesis; default: %(default)s")
@@ -226,6 +226,17 @@ def bench_only_flags() -> set[str]:
     """Returns the options that the real Maelstrom does not have."""
     actions = [action for action in parser()._actions if str(action.help).startswith("*")]
     return {name for action in actions for name in action.option_strings}
+
+
+def first_extension(argv: list[str]) -> str:
+    """Returns the first flag or fault in a command line that Maelstrom 0.2.4 lacks; "" if none."""
+    for word, following in zip(argv, [*argv[1:], ""], strict=False):
+        flag, _, value = word.partition("=")
+        if flag in bench_only_flags():
+            return word
+        if flag == "--nemesis" and {*arguments.split_commas(value or following)} - {"partition"}:
+            return f"--nemesis {value or following}"
+    return ""
 
 
 def for_test_number(options: Options, number: int) -> Options:

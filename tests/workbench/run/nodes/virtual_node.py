@@ -74,8 +74,8 @@ class VirtualNode(Node):
         """Time of its next timer, on its clock; NEVER before its init."""
         return self._next_turn_at() if self._early is None else NEVER
 
-    def log(self, text: str) -> None:
-        self._log_line(text)
+    def log(self, text: object) -> None:
+        self._log_line(str(text))
 
     def main(self) -> None:
         """Returns at once: the owner drives the node."""
