@@ -410,10 +410,12 @@ class Timer:
 
 def parse_msg(line: bytes) -> Message:
     """Parses a line of stdin. Raises ValueError if it is not a message."""
-    msg: Message = _decode(line.decode())
-    if type(msg) is dict and type(msg.get("src")) is str and type(msg.get("body")) is dict:
-        return msg
-    raise ValueError("expected an object with a string src and an object body")
+    text = line.decode().strip()
+    msg, end = _decoder.raw_decode(text)
+    is_object = type(msg) is dict and end == len(text)
+    if is_object and type(msg.get("src")) is str and type(msg.get("body")) is dict:
+        return msg  # type: ignore[no-any-return]
+    raise ValueError("expected one object, with a string src and an object body")
 
 
 def _parse_finite(text: str) -> float:
@@ -424,4 +426,4 @@ def _parse_finite(text: str) -> float:
 
 
 encode = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False).encode
-_decode = json.JSONDecoder(parse_float=_parse_finite, parse_constant=_parse_finite).decode
+_decoder = json.JSONDecoder(parse_float=_parse_finite, parse_constant=_parse_finite)

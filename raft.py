@@ -1,54 +1,68 @@
 #!/usr/bin/env python3
-"""A linearizable key-value store for Maelstrom, on any number of nodes.
+"""A linearizable key-value store for Maelstrom, replicated with Raft.
 
     ./maelstrom test -w lin-kv --bin raft.py --time-limit 10 --node-count 3 --concurrency 2n
 
-This is Maelstrom's Raft tutorial in Python, in the order in which it grows: the state machine,
-`Map`; a server that applies operations to it, `Server`; the log that servers agree on, `Log`; and
-the rules by which they agree, `Raft`. Sections are those of the Raft paper (Ongaro and Ousterhout:
-In search of an understandable consensus algorithm), "thesis" is Ongaro's.
+The file follows Maelstrom's Raft tutorial: the state machine (`Map`), a single server (`Server`),
+the `Log`, and elections and replication (`Raft`). Everything after that goes beyond the tutorial.
+Section numbers refer to the Raft paper (Ongaro and Ousterhout, "In Search of an Understandable
+Consensus Algorithm"), and "thesis" to Ongaro's dissertation.
 
-A node works in turns. A turn handles the messages that have arrived, or the timers that are due.
-Outgoing messages are held until `Raft.end_turn` has run.
+Guarantees:
+1. No request can take the cluster down. A request or a stored value may have 100 kB of JSON, a
+   transaction 1,000 operations, and a reply 500 kB. Beyond that, the reply is a definite error.
+2. Retries and pipelining are safe. A write, cas or txn that its client sends again with the same
+   msg_id, to any node, takes effect once and gets the original reply. This holds within the session
+   window: the last 8 MB of replies, or about 28,000 writes. Error 11 describes only one attempt.
+3. Values compare as JSON: true is not 1, but 1 equals 1.0.
+4. Safety does not depend on clocks, and a node that is cut off from the majority serves no read.
+   (With --lease-reads, no clock may run more than 10% faster than another, or be suspended.)
+5. Damage is detected. A damaged file, or one from another cluster, is never served or replicated.
+6. A node that lost its state repairs itself from its peers, all of which must be reachable once.
+   Damaged files are set aside. If a majority lost its state, the cluster refuses to serve.
+7. Snapshots do not stall the node: they are saved and sent in slices.
 
-Limits:
-- The set of nodes is fixed. A node that is killed without a --data-dir forgets its vote and log.
-- A request may be at most 100 kB. A client must wait for the reply before it sends the next
-  one, and must send none twice. Otherwise a request may get no answer, or a wrong one.
-- Each test needs a new --data-dir. Its clients have the names of the last test's clients, so their
-  requests look like old ones: they have no effect, and no answer.
-- A snapshot of a million keys stops its node for half a second, so a leader may be replaced. With
-  --data-dir, a snapshot of a gigabyte ends the node.
-- A damaged file in --data-dir is not always noticed. Then the node may forget acknowledged writes.
-- If only the leader's machine is suspended, its lease does not end meanwhile: a read may be stale.
-- The keys 1, 1.0 and true are the same, as in Python. A cas finds such values equal, too.
+Some losses cannot be detected: a majority that has no state at all and hears from nobody else (a
+node that never heard from the cluster counts as one); a single-node cluster whose files were all
+deleted or replaced; and a node whose files were all replaced by an older copy, or by a copy without
+log entries. The set of nodes is fixed, and all data must fit in memory.
 """
 
 from __future__ import annotations
 
 import gc
 import json
-import marshal
 import math
 import os
 import sqlite3
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from bisect import bisect_left
-from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from hashlib import blake2b
+from itertools import chain, count
 from pathlib import Path
 from typing import Any, NamedTuple
+from zlib import crc32
 
 from node import Body, Message, Node, RPCError, encode
+
+# Limits on clients. Sizes are in bytes of JSON.
+MAX_REQUEST_SIZE = 100_000
+MAX_VALUE_SIZE = 100_000
+MAX_REPLY_SIZE = 500_000
+MAX_TXN_LENGTH = 1_000
+MAX_NESTING = 100  # levels of lists and objects; Python's json module fails near 1,000
+MAX_BACKLOG = 1_000  # requests that may wait; more would delay heartbeats
 
 
 class Map:
     """The state machine: an immutable map from keys to values."""
 
     def __init__(self, map: Mapping[Any, Any] | None = None) -> None:
-        self.map = map if isinstance(map, Trie) else Trie() | (map or {})
+        self.map = map if isinstance(map, Trie) else Trie() | (map or {})  # an immutable dict
 
     def apply(self, op: Body) -> tuple[Map, Body]:
         """Applies an operation, such as {"type": "write", "key": 1, "value": 2}.
@@ -66,35 +80,16 @@ class Map:
                 return Map(self.map | {k: op["value"]}), {"type": "write_ok"}
             case "cas":
                 if k in self.map:
-                    if self.map[k] == op["from"]:
+                    if json_equal(value := self.map[k], op["from"]):
                         return Map(self.map | {k: op["to"]}), {"type": "cas_ok"}
                     else:
-                        text = f"expected {op['from']!r:.100}, but had {self.map[k]!r:.100}"
+                        text = f"expected {op['from']!r:.100}, but had {value!r:.100}"
                         return self, RPCError.precondition_failed(text).to_json()
                 else:
                     return self, RPCError.key_does_not_exist("not found").to_json()
             case "txn":  # not in the tutorial
-                return self.transact(op["txn"])
+                return transact(self, op["txn"])
         raise RPCError.not_supported(f"no such operation: {op['type']}")
-
-    def transact(self, txn: list[Any]) -> tuple[Map, Body]:
-        """Applies a list of ["r", key, null], ["w", key, value] and ["append", key, element].
-
-        Either all take effect, or the reply is an error and none does.
-        """
-        map, results = self.map, []
-        for f, k, v in txn:
-            if f == "r":
-                v = map.get(k)
-            elif f == "w":
-                map |= {k: v}
-            elif isinstance(old := map.get(k), list | None):
-                map |= {k: [*(old or []), v]}
-            else:
-                text = f"cannot append to key {k!r:.100}: its value {old!r:.100} is not a list"
-                return self, RPCError.malformed_request(text).to_json()
-            results.append([f, k, v])
-        return Map(map), {"type": "txn_ok", "txn": results}
 
 
 class Server:
@@ -110,54 +105,58 @@ class Server:
 
     def client_req(self, msg: Message) -> None:
         """Applies a client's request to the state machine, and sends the reply."""
-        validate(msg["body"])
+        request = parse_request(msg)
         with self.lock:
-            self.state_machine, res = self.state_machine.apply(msg["body"])
+            self.state_machine, res = self.state_machine.apply(request.op)
             self.node.reply(msg, res)
 
 
 class Request(NamedTuple):
-    """A client's operation, and the time when it came to this node."""
+    """A client's request, as nodes forward and log it."""
 
-    came: float
     client: str
-    op: Body
-    size: int  # bytes of the operation
+    op: Body  # with its msg_id
+    size: int  # bytes of JSON
+    digest: str  # of the client and the op, so a retry has the same one; "" for a read
+    checked_index: int = 0  # no entry up to this index is a copy of it; see `Sessions`
 
 
 class Entry(NamedTuple):
-    """A place in the log: a client's operation, and the term of the leader that appended it."""
+    """A log entry: a request, and the term of the leader that appended it."""
 
     term: int
-    client: str
-    op: Body  # {}: the no-op that begins a term (section 8)
-    size: int = 0  # bytes of the operation
+    request: Request | None = None  # None for the no-op that begins a term (section 8)
+
+    @staticmethod
+    def from_json(term: int, request: list[Any] | None) -> Entry:
+        return Entry(term, Request(*request) if request else None)
 
 
 class Log:
-    """The sequence of operations that all nodes agree on. Indexes begin at 1.
+    """The sequence of requests that all nodes agree on. Indexes begin at 1.
 
         index    0   1     2     3     4     5
         term     0   1     1     1     3     3
         writes   -   -    x=1   y=2    -    x=3
 
-    Here term 2 had no leader, or its leader's entries were lost. If two logs have an entry of the
-    same index and term, they are equal up to that entry (section 5.3, Log Matching).
+    Here term 2 had no leader, or its leader's entries were lost. If two logs have an entry with the
+    same index and term, they are equal up to that entry (Log Matching, section 5.3).
     """
 
     def __init__(self, base: int = 0, term: int = 0) -> None:
         self.base = base  # index of the last discarded entry (section 7)
-        self.entries = [Entry(term, "", {})]  # [0] is the entry at `base`; only its term counts
-        self.ends = [0]  # ends[j] - ends[i]: bytes of memory of the entries after i, up to j
-        self.saved_index = base  # up to this index the disk has the same entries
+        self.entries = [Entry(term)]  # entries[0] stands for the entry at `base`
+        self.offsets = [0]  # for each entry, the bytes of memory that the log takes up to it
+        self.saved_index = base  # up to this index, storage has the same entries
 
     @property
     def last_index(self) -> int:
         return self.base + len(self.entries) - 1
 
     @property
-    def last_term(self) -> int:
-        return self.entries[-1].term
+    def position(self) -> tuple[int, int]:
+        """The last entry's term and index. The greater position is more up-to-date (5.4.1)."""
+        return self.entries[-1].term, self.last_index
 
     def __getitem__(self, index: int) -> Entry:
         return self.entries[index - self.base]
@@ -166,284 +165,339 @@ class Log:
         """Whether there is an entry of this term at `index`, which must be at least `base`."""
         return index <= self.last_index and self[index].term == term
 
-    def append(self, *entries: Entry) -> None:
-        self.entries += entries
-        for entry in entries:  # in memory, each takes a kilobyte more than its operation has bytes
-            self.ends.append(self.ends[-1] + 1000 + entry.size)
+    def between(self, first: int, last: int) -> list[Entry]:
+        """Returns the entries from index `first` to index `last`, inclusive."""
+        return self.entries[first - self.base : last - self.base + 1]
 
-    def from_index(self, first: int, last: int | None = None) -> list[Entry]:
-        """The entries from index `first` on, or from `first` to `last`."""
-        return self.entries[first - self.base : None if last is None else last - self.base + 1]
+    def append(self, entry: Entry) -> None:
+        self.entries.append(entry)
+        size = ENTRY_OVERHEAD + (entry.request.size if entry.request else 0)
+        self.offsets.append(self.offsets[-1] + size)
 
-    def index_at_offset(self, index: int, offset: int) -> int:
-        """The index about `offset` bytes after `index`. A negative offset goes back."""
-        end = self.ends[index - self.base] + offset
-        return min(self.base + bisect_left(self.ends, end), self.last_index)
+    def seek(self, index: int, size: int) -> int:
+        """Returns the index about `size` bytes after `index`, or before it if `size` < 0."""
+        offset = self.offsets[index - self.base] + size
+        return min(self.base + bisect_left(self.offsets, offset), self.last_index)
 
-    def truncate(self, last_index: int) -> None:
-        """Drops all entries after this index."""
-        del self.entries[last_index - self.base + 1 :], self.ends[last_index - self.base + 1 :]
-        self.saved_index = min(self.saved_index, last_index)
+    def truncate_after(self, index: int) -> None:
+        del self.entries[index - self.base + 1 :], self.offsets[index - self.base + 1 :]
+        self.saved_index = min(self.saved_index, index)
 
     def discard_through(self, index: int) -> None:
-        del self.entries[: index - self.base], self.ends[: index - self.base]
+        del self.entries[: index - self.base], self.offsets[: index - self.base]
         self.base, self.saved_index = index, max(self.saved_index, index)
 
 
 # Times in seconds
 TICK = 0.04  # between two calls of Raft.tick
-FIRST_TIMEOUT = 1.0  # election timeout until a round trip is measured
-MIN_TIMEOUT, MAX_TIMEOUT = 0.3, 10.0  # limits of an election timeout
-REQUEST_TIMEOUT = 0.9  # a node works on a request for this time; its client waits at least 1 s
+TIME_SLICE = 0.01  # a turn applies entries, or serves reads, for at most this long
+RETRY_INTERVAL = 0.3  # between two requests for votes, or two probes
+FIRST_TIMEOUT = 1.0  # the election timeout until a round trip has been measured
+MIN_TIMEOUT, MAX_TIMEOUT = 0.3, 10.0  # bounds of the election timeout
+REQUEST_TIMEOUT = 0.9  # a node works on a request for this long; its client waits at least 1 s
 
-# Times in election timeouts. The timeout is not fixed: it follows the speed of the network.
-HEARTBEAT = 1 / 3  # between two messages to a follower if there are no new entries
-PAUSE = 1 / 40  # the wait before more entries go to a follower that has not answered yet
-LEASE = 0.9  # length of a lease; less than 1, for clocks differ in speed
+# Times in election timeouts. The timeout is measured, so it follows the speed of the network.
+ROUND_TRIP = 1 / 3
+HEARTBEAT_INTERVAL = 1 / 3
+BATCH_INTERVAL = 1 / 40  # between two messages to a follower that has not replied to the first
+LEASE = 0.9  # less than 1, because clocks drift
 
-ROUND_TRIPS = 3.0  # an election timeout lasts for so many round trips
-MESSAGE_SIZE = 1_000_000  # a message gets entries until they take so many bytes of memory
-LOG_KEPT = 10_000_000  # bytes of applied entries that stay in the log, for slow followers
-MAX_BACKLOG = 1_000  # requests that may wait; more would delay the answers of followers too long
-MAX_SIZE = 100_000  # bytes of a request; heartbeats wait behind it
-MAX_NESTING = 100  # levels of lists and objects in a request; Python's json ends near 1,000
+# Sizes in bytes of memory
+ENTRY_OVERHEAD = 1_000  # of a log entry, in addition to its JSON
+MESSAGE_SIZE = 1_000_000  # of the entries in one message
+CHUNK_SIZE = 150_000  # of one slice of a snapshot
+LOG_KEPT = 10_000_000  # applied entries that stay in the log, for followers that fall behind
+MAX_LOG_KEPT = 200_000_000  # the same while a follower is catching up
+DISCARD_SIZE = 5_000_000  # entries that one tick discards
+SESSION_WINDOW = 8_000_000  # cached replies; must be the same on all nodes
 
 
 @dataclass
-class Follower:
-    """The leader's view of another node. Times are in seconds, on the leader's clock."""
+class Progress:
+    """What a leader knows about one follower. Rounds are those of `Leadership`."""
 
-    resend_from: int  # the next message begins here: with unconfirmed entries of the last one
-    unsent_index: int  # the first entry that was never sent
-    match_index: int = 0  # up to this index the follower's log equals the leader's (figure 2)
-    sent_at: float = -math.inf  # when the last message left
-    acked_sent_at: float = -math.inf  # send time of the newest message that it has answered
-    went_back_at: float = -math.inf  # when a refusal last moved resend_from back
+    next_index: int  # the next message starts here, repeating the unacknowledged part of the last
+    unsent_index: int  # the first entry that has not been sent yet
+    match_index: int = 0  # up to this index, the follower's log equals the leader's (figure 2)
+    sent_round: int = 0  # of the last message
+    acked_round: int = 0  # of the latest message that the follower has replied to
+    rewound_round: int = 0  # rejections of messages up to this round have been acted on
+    reset_round: int = 0  # replies to messages up to this round predate a loss of its state
+    sent_at: float = -math.inf  # when the last message was sent, on the leader's clock
+    acked_sent_at: float = -math.inf  # when the message of `acked_round` was sent
+    snapshot: SnapshotReader | None = None  # being sent instead of entries
+
+    def send_from(self, index: int) -> None:
+        self.next_index = self.unsent_index = index
+
+
+class Read(NamedTuple):
+    """A read that waits at the leader (section 8)."""
+
+    request: Request
+    read_index: int  # it must see the entries up to this index
+    round: int  # a majority must reply to a message of this round, or of a later one
+
+
+class Leadership:
+    """The state of a leader. It is created by an election, and dropped with the role.
+
+    Each turn is a *round*. Messages carry its number and replies echo it, so the leader knows
+    without a clock whether a follower replied to a message that was sent after some event.
+    """
+
+    def __init__(self, followers: list[str], first_index: int, round_trip: float) -> None:
+        self.first_index = first_index  # of this term's no-op
+        self.progress = {node_id: Progress(first_index, first_index) for node_id in followers}
+        self.round = 1
+        self.round_trip = round_trip  # smoothed seconds until a majority has replied
+        self.reads: list[Read] = []
+
+    def quorum(self, own: Any, field: Callable[[Progress], Any]) -> Any:
+        """Returns the highest value that a majority has reached, counting the leader's own."""
+        values = sorted([own, *map(field, self.progress.values())])
+        return values[-majority(len(values))]
+
+    def confirmed_at(self) -> float:
+        """Returns the last time at which a majority is known to have followed this leader."""
+        return float(self.quorum(math.inf, lambda follower: follower.acked_sent_at))
+
+
+def majority(node_count: int) -> int:
+    """Returns the size of a majority. Any two majorities have a node in common."""
+    return node_count // 2 + 1
 
 
 class Raft(Server):
-    """A server that agrees with others on a log, and applies the log to its state machine.
+    """A server that agrees with its peers on a log, and applies that log to its Map.
 
-    Time is divided into terms, and a majority elects at most one leader for a term. A committed
-    entry is in the logs of a majority. Any two majorities share a server, so a later leader needs
-    the vote of a server that has the entry, and gets it only if its own log is as up-to-date.
+    Time is divided into terms, and a majority elects at most one leader for each. A committed entry
+    is in the logs of a majority. So a later leader needs the vote of a node that has the entry, and
+    gets it only if its own log is at least as up-to-date.
 
-    Servers send each other messages. The method that handles a message has the name of the
-    message's type, and its parameters are the message's fields. At first, follow these two ways:
+    The node works in turns (see node.py). Handlers may send at once, because no message leaves
+    before `end_turn` has saved the state. On a first reading, follow these two paths:
 
-    - an election: check_election_deadline, become_pre_candidate, campaign, request_vote,
-      request_vote_res, count_votes, become_candidate, and so on to become_leader
-    - a write: client_req, end_turn, forward_new_requests, propose, replicate_log, append_entries,
-      append_entries_res, advance_commit_index, advance_state_machine
+    - An election: check_election_deadline, become_pre_candidate, request_votes, on_request_vote,
+      on_request_vote_res, count_votes, become_candidate, the same again, become_leader.
+    - A write: client_req, forward_new_requests, propose, replicate_log, on_append_entries,
+      on_append_entries_res, advance_commit_index, advance_state_machine.
     """
 
-    def __init__(self, node: Node | None = None, storage: Storage | None = None) -> None:
+    def __init__(
+        self, node: Node | None = None, storage: Storage | None = None, lease_reads: bool = False
+    ) -> None:
         super().__init__(node)
-        self.node.on("txn", self.client_req)
-        self.storage = storage
+        self.storage, self.lease_reads = storage, lease_reads
+        # Requests that clients sent to this node in the last REQUEST_TIMEOUT, with arrival times
+        self.new_requests: deque[tuple[float, Request]] = deque()  # not forwarded yet
+        self.forwarded_requests: deque[tuple[float, Request]] = deque()  # resent to a new leader
+        self.garbage: list[TrieNode] = []  # see `free_garbage`
 
-        # Persistent state on all servers (figure 2)
-        self.term = 0
-        self.voted_for: str | None = None
-        self.log = Log()
-        self.timeout = FIRST_TIMEOUT  # election timeout in seconds; also the length of a promise
-
-        # Volatile state on all servers
-        self.role = "follower"  # or "pre-candidate", "candidate", "leader"
-        self.leader: str | None = None  # the term's leader, or None while this node hears none
-        self.commit_index = self.last_applied = 0
-        self.sessions: dict[str, float] = {}  # msg_id of each client's last operation
-        self.election_deadline = math.inf  # without a leader, this node campaigns at this time
-        self.promised_until = -math.inf  # its promise to a leader: to vote for nobody until then
-
-        # Volatile state on candidates
-        self.votes: set[str] = set()  # the nodes that have granted theirs
-
-        # Volatile state on leaders
-        self.followers: dict[str, Follower] = {}
-        self.round_trip = 0.0  # smoothed time until a majority has answered a message
-        self.waiting_reads: deque[Request] = deque()
-
-        # Requests that clients sent to this node in the last REQUEST_TIMEOUT seconds
-        self.new_requests: list[Request] = []  # not forwarded yet
-        self.forwarded_requests: list[Request] = []  # each new leader gets them again
-        self.backlog = 0  # number of requests that wait at the leader, as it last said
-
-        for type in ("request_vote", "request_vote_res", "append_entries", "append_entries_res",
-                     "install_snapshot", "forwarded"):  # fmt: skip
-            self.node.on(type, self.receive)
         self.node.on_init(self.init)
+        self.node.on("txn", self.client_req)
+        self.on_peer("request_vote", self.on_request_vote)
+        self.on_peer("request_vote_res", self.on_request_vote_res)
+        self.on_peer("append_entries", self.on_append_entries)
+        self.on_peer("append_entries_res", self.on_append_entries_res)
+        self.on_peer("forward", self.on_forward)
+        self.on_peer("install_snapshot", self.on_install_snapshot)
+        self.on_peer("install_snapshot_res", self.on_install_snapshot_res)
+        self.on_peer("probe", self.on_probe)
+        self.on_peer("probe_res", self.on_probe_res)
+
+    def start(self, saved: HardState, log: Log, snapshot: SnapshotBuilder) -> None:
+        """Becomes a follower with this persistent state."""
+        # Persistent state (figure 2); `HardState` describes the additions
+        self.term, self.voted_for = saved.term, saved.voted_for
+        self.log = log
+        self.timeout, self.cluster = saved.timeout, saved.cluster
+        self.catch_up_position = saved.catch_up_position
+
+        # Volatile state
+        self.role = "follower"  # or "pre-candidate", "candidate", "leader"
+        self.leader: str | None = None  # of this term, while this node hears from it
+        self.commit_index = self.last_applied = log.base
+        self.state_machine, self.sessions = snapshot.state_machine(), snapshot.sessions
+        self.backlog = 0  # requests that wait at the leader, as it last reported
+        self.nonce = self.node.random.getrandbits(48)  # identifies replies to this incarnation
+        # It may have heard from a leader just before the restart.
+        self.sticky_until = self.node.now() + self.timeout if self.term else -math.inf
+        self.reset_election_deadline()
+
+        # State of one role or activity
+        self.votes: set[str] = set()
+        self.leadership: Leadership | None = None
+        self.saving: SnapshotReader | None = None
+        self.receiving: SnapshotBuilder | None = None
+        self.recovery = None if self.term else Recovery(self.node, saved.has_lost_state)
 
     def init(self) -> None:
-        """Starts with an empty log, or with the stored state."""
-        self.majority = len(self.node.node_ids) // 2 + 1
-        if self.storage:
-            stored = self.storage.open(self.node.node_id, self.node.node_ids)
-            (self.term, self.voted_for, self.timeout), self.log, snapshot = stored
-            self.restore(self.log.base, snapshot)
-            self.say(f"state is stored in {self.storage.path}")
-        else:
-            self.say("state is in memory only; use --data-dir to keep it across restarts")
-        if self.term:
-            self.promised_until = self.node.now() + self.timeout  # it may have heard a leader
-        self.reset_election_deadline()
+        self.majority = majority(1 + len(self.node.other_node_ids))
+        self.load()
         self.node.on_drained(self.end_turn)
         self.node.every(TICK, self.tick)
-        self.node.every(MIN_TIMEOUT, self.campaign)
-        if self.node.node_id == self.node.node_ids[0] and self.term == 0:
-            self.become_pre_candidate()  # a new cluster has no leader to wait for
+        self.node.every(RETRY_INTERVAL, self.request_votes)
+        # Maelstrom starts the first node last, so only its peers are sure to exist already.
+        if self.recovery and self.node.node_id == self.node.node_ids[0]:
+            self.recovery.probe_at = -math.inf
+            self.advance_recovery()
 
-    def receive(self, msg: Message) -> None:
-        """Handles a message of another server."""
-        if msg["src"] not in self.node.other_node_ids:
-            raise RPCError.not_supported(f"only servers may send {msg['body']['type']}")
-        fields = msg["body"].copy()
-        getattr(self, fields.pop("type"))(msg["src"], **fields)
+    def on_peer(self, type: str, handler: Callable[[str, Body], None]) -> None:
+        """Registers handler(src, body) for a message that only other nodes may send."""
+
+        def receive(msg: Message) -> None:
+            src, body = msg["src"], msg["body"]
+            if src not in self.node.other_node_ids:
+                raise RPCError.not_supported(f"only servers may send {type}")
+            if self.cluster.conflicts_with(*body["cluster"]):
+                self.on_other_cluster(src, body)
+            elif not self.recovery or self.recovery.admits(src, body):
+                handler(src, body)
+
+        self.node.on(type, receive)
+
+    def send(self, dest: str, type: str, /, **fields: Any) -> None:
+        """Sends a message to another node. It has this node's term, unless `fields` has another."""
+        self.node.send(dest, {"type": type, "term": self.term, "cluster": self.cluster, **fields})
 
     def end_turn(self) -> None:
-        """Does the work that follows from this turn's messages. Then its own messages leave.
-
-        The state is saved first (figure 2): a vote or an answer must outlive a crash, and so must
-        the leader's own copy of an entry, which counts for the majority.
-        """
+        """Does the work that follows from this turn's messages, and saves the state (figure 2)."""
+        self.advance_recovery()
         self.forward_new_requests()
-        if self.storage:
-            self.storage.save((self.term, self.voted_for, self.timeout), self.log)
-        if self.role == "leader":
-            self.advance_commit_index()
+        if self.leadership:
+            self.advance_commit_index(self.leadership)
         self.advance_state_machine()
-        if self.role == "leader":
-            self.serve_reads()
-            self.backlog = self.log.last_index - self.commit_index + len(self.waiting_reads)
-            self.replicate_log()
+        if self.leadership:
+            self.serve_reads(self.leadership)
+            self.replicate_log(self.leadership)
+        if self.storage:
+            self.storage.save(self.hard_state(), self.log)
 
     def tick(self) -> None:
         self.check_election_deadline()
-        self.give_up_requests()
-        self.compact()
+        self.expire_requests()
+        if self.receiving and self.receiving.last_index <= self.commit_index:
+            self.receive_into(None)  # abandoned by its leader, and no longer needed
+        if self.storage:
+            self.save_snapshot(self.storage)
+        self.compact_log()
+        self.free_garbage()
 
-    def say(self, text: str) -> None:
+    def note(self, text: str) -> None:
         self.node.log(f"{self.node.node_id} term {self.term}: {text}")
-
-    # Leases (thesis 6.4.1)
-    # A leader with a lease answers reads alone. No other node can become leader before the lease
-    # ends, so nobody can write what this leader does not know:
-    #
-    # 1. A node that hears its leader promises to vote for nobody for one election timeout, not even
-    #    for itself (`accept_leader`), and also if it restarts (`init`).
-    # 2. A majority has answered messages that left at `confirmed_at()` or later. So its promises
-    #    last one election timeout from then on. The lease is shorter, and the leader itself votes
-    #    for nobody before it ends.
-    # 3. A later leader needs the votes of a majority, and any two majorities share a node.
-
-    def reached_by_majority(self, mine: Any, theirs: Iterable[Any]) -> Any:
-        """The highest value that a majority of the nodes has reached. `mine` is this node's."""
-        return sorted([mine, *theirs])[-self.majority]
-
-    def confirmed_at(self) -> float:
-        """The last time at which a majority is known to have followed this leader."""
-        times = [follower.acked_sent_at for follower in self.followers.values()]
-        return float(self.reached_by_majority(self.node.now(), times))
-
-    def lease_end(self) -> float:
-        """The end of this leader's lease; -inf if this node is no leader."""
-        return self.confirmed_at() + LEASE * self.timeout if self.role == "leader" else -math.inf
 
     # Elections (section 5.2)
 
     def reset_election_deadline(self) -> None:
-        """Draws a deadline at least one timeout away: at random, so that votes are seldom split."""
+        """Sets the deadline one to two timeouts ahead: at random, so that votes rarely split."""
         self.election_deadline = self.node.now() + self.timeout * self.node.random.uniform(1, 2)
 
     def check_election_deadline(self) -> None:
-        """Stands for election at the deadline. A leader postpones it while a majority answers."""
-        if self.role == "leader" and self.node.now() < self.confirmed_at() + self.timeout:
+        """Campaigns at the deadline, which a leader postpones while a majority replies."""
+        if self.leadership and self.node.now() < self.leadership.confirmed_at() + self.timeout:
             self.reset_election_deadline()
         elif self.node.now() >= self.election_deadline:
-            self.become_pre_candidate()
+            self.leader = self.leadership = None
+            self.reset_election_deadline()
+            if self.may_campaign():
+                self.become_pre_candidate()
+
+    def advance_term(self, term: int) -> None:
+        self.term, self.voted_for = term, None
+        self.recovery = None  # with a term, the node has state
 
     def maybe_step_down(self, term: int) -> None:
-        """Becomes a follower if another server is in a later term (section 5.1)."""
+        """Becomes a follower if another node is in a later term (section 5.1)."""
         if term > self.term:
-            self.term, self.voted_for = term, None
-            self.become_follower("there is a later term")
+            self.advance_term(term)
+            self.become_follower("saw a later term")
 
-    def become_follower(self, why: str) -> None:
-        self.role, self.leader = "follower", None
-        self.say(f"follower, {why}")
+    def become_follower(self, reason: str) -> None:
+        self.role, self.leader, self.leadership = "follower", None, None
+        self.note(f"follower, {reason}")
 
     def become_pre_candidate(self) -> None:
-        """Pre-Vote (thesis 9.6): begins a term only if a majority would vote for this node."""
+        """Asks whether it could win before it starts a disruptive term (Pre-Vote, thesis 9.6)."""
         if self.role != "pre-candidate":
-            self.say("pre-candidate")
-        self.role, self.leader, self.votes = "pre-candidate", None, {self.node.node_id}
-        self.reset_election_deadline()
-        self.campaign()
+            self.note("pre-candidate")
+        self.role, self.votes = "pre-candidate", {self.node.node_id}
+        self.request_votes()
 
     def become_candidate(self) -> None:
+        self.advance_term(self.term + 1)
         self.role, self.votes = "candidate", {self.node.node_id}
-        self.term, self.voted_for = self.term + 1, self.node.node_id
-        self.say("candidate")
+        self.voted_for = self.node.node_id
+        self.note("candidate")
         self.reset_election_deadline()
-        self.campaign()
+        self.request_votes()
 
     def become_leader(self) -> None:
-        last = self.log.last_index
-        self.followers = {id: Follower(last + 1, last + 1) for id in self.node.other_node_ids}
-        self.waiting_reads.clear()
-        self.round_trip = self.timeout / ROUND_TRIPS
-        # A no-op: once it is committed, so are all older entries (sections 5.4.2, 8).
-        self.log.append(Entry(self.term, "", {}))
         self.role, self.leader = "leader", self.node.node_id
-        self.say("leader")
+        self.note("leader")
         self.reset_election_deadline()
-        self.send_requests(self.forwarded_requests)  # earlier leaders may have lost them
+        if not self.cluster.id:
+            self.cluster = ClusterId(1 + self.node.random.getrandbits(48))
+        self.log.append(
+            Entry(self.term)
+        )  # a no-op: committing it commits all earlier entries (5.4.2)
+        followers, round_trip = self.node.other_node_ids, ROUND_TRIP * self.timeout
+        self.leadership = Leadership(followers, self.log.last_index, round_trip)
+        self.forward_again()
 
-    def campaign(self) -> None:
-        """Asks for votes, repeatedly: messages may be lost, and answers measure the network."""
-        if self.role in ("pre-candidate", "candidate"):
-            pre = self.role == "pre-candidate"
-            self.node.broadcast({
-                "type": "request_vote", "term": self.term + 1 if pre else self.term, "pre": pre,
-                "last_log_index": self.log.last_index, "last_log_term": self.log.last_term,
-                "sent": self.node.now(),
-            })  # fmt: skip
-            self.count_votes()  # a node may be alone
+    def request_votes(self) -> None:
+        """Asks all peers for their votes. A timer repeats this, since messages may be lost."""
+        if self.role in ("pre-candidate", "candidate") and self.may_campaign():
+            is_pre_vote = self.role == "pre-candidate"
+            last_log_term, last_log_index = self.log.position
+            for node_id in self.node.other_node_ids:
+                self.send(
+                    node_id,
+                    "request_vote",
+                    term=self.term + 1 if is_pre_vote else self.term,
+                    pre_vote=is_pre_vote,
+                    last_log_index=last_log_index,
+                    last_log_term=last_log_term,
+                    echo=[self.nonce, self.node.now()],
+                )
+            self.count_votes()  # the node may be alone
 
-    def request_vote(
-        self, src: str, term: int, pre: bool, last_log_index: int, last_log_term: int, sent: float
-    ) -> None:
-        """A candidate asks for this node's vote or, if `pre`, whether it would get it.
-
-        It has one vote in a term (5.2). It refuses while there is a leader (section 6), or if its
-        own log is more up-to-date (5.4.1).
-        """
-        theirs, ours = (last_log_term, last_log_index), (self.log.last_term, self.log.last_index)
-        if self.node.now() < max(self.promised_until, self.lease_end()):
-            granted = False  # there is a leader
-        elif pre:
-            granted = term > self.term and theirs >= ours
+    def on_request_vote(self, src: str, body: Body) -> None:
+        """Grants one vote in a term (5.2), and only to a log that is up-to-date (5.4.1)."""
+        theirs = body["last_log_term"], body["last_log_index"]
+        is_up_to_date = theirs >= self.voting_position()
+        if self.node.now() < max(self.sticky_until, self.lease_end()):
+            granted = False  # leader stickiness (thesis 4.2.3): the current leader is alive
+        elif body["pre_vote"]:
+            granted = body["term"] > self.term and is_up_to_date
         else:
-            self.maybe_step_down(term)
-            granted = term == self.term and self.voted_for in (None, src) and theirs >= ours
+            self.maybe_step_down(body["term"])
+            granted = body["term"] == self.term and self.voted_for in (None, src) and is_up_to_date
             if granted and not self.voted_for:
                 self.voted_for = src
-                self.become_follower(f"votes for {src}")
+                self.become_follower(f"voted for {src}")
                 self.reset_election_deadline()
-        self.node.send(src, {"type": "request_vote_res", "term": self.term, "pre": pre,
-                             "granted": granted, "sent": sent})  # fmt: skip
+        self.send(
+            src, "request_vote_res", pre_vote=body["pre_vote"], granted=granted, echo=body["echo"]
+        )
 
-    def request_vote_res(self, src: str, term: int, pre: bool, granted: bool, sent: float) -> None:
-        self.maybe_step_down(term)
-        # Votes after the deadline do not count: this node may have been suspended since it asked.
-        if self.role in ("pre-candidate", "candidate") and self.node.now() < self.election_deadline:
-            now, old = self.node.now(), self.timeout
-            self.timeout = min(max(MIN_TIMEOUT, ROUND_TRIPS * (now - sent)), MAX_TIMEOUT)
-            # Scale the remaining wait to the new timeout.
-            self.election_deadline = now + (self.election_deadline - now) * self.timeout / old
-            if granted and (pre or term == self.term) and pre == (self.role == "pre-candidate"):
-                self.votes.add(src)
-                self.count_votes()
+    def on_request_vote_res(self, src: str, body: Body) -> None:
+        self.maybe_step_down(body["term"])
+        now, (nonce, sent_at) = self.node.now(), body["echo"]
+        if self.role not in ("pre-candidate", "candidate") or nonce != self.nonce:
+            return
+        if now >= self.election_deadline:
+            return  # this node was suspended, so the round trip would be mismeasured
+        timeout = min(max(MIN_TIMEOUT, (now - sent_at) / ROUND_TRIP), MAX_TIMEOUT)
+        self.election_deadline = now + (self.election_deadline - now) * timeout / self.timeout
+        self.timeout = timeout
+        if body["pre_vote"]:
+            is_for_this_campaign = self.role == "pre-candidate"
+        else:
+            is_for_this_campaign = self.role == "candidate" and body["term"] == self.term
+        if body["granted"] and is_for_this_campaign:
+            self.votes.add(src)
+            self.count_votes()
 
     def count_votes(self) -> None:
         if len(self.votes) >= self.majority:
@@ -452,169 +506,133 @@ class Raft(Server):
             else:
                 self.become_leader()
 
-    # Requests of clients
-
-    def client_req(self, msg: Message) -> None:
-        """Takes a client's request. The leader will answer it."""
-        body = msg["body"]
-        if self.backlog + len(self.new_requests) >= MAX_BACKLOG:
-            raise RPCError.temporarily_unavailable("there are too many requests")
-        if "msg_id" not in body:
-            raise RPCError.malformed_request("a request needs a msg_id")
-        self.new_requests.append(Request(self.node.now(), msg["src"], body, validate(body)))
-
-    def forward_new_requests(self) -> None:
-        if self.leader and self.new_requests:
-            self.send_requests(self.new_requests)
-            self.forwarded_requests += self.new_requests
-            self.new_requests = []
-
-    def send_requests(self, requests: list[Request]) -> None:
-        """Gives requests to the leader, which may be this node."""
-        if self.leader == self.node.node_id:
-            self.propose(requests)
-        elif self.leader and requests:
-            fields = [(client, op, size) for _, client, op, size in requests]
-            self.node.send(self.leader, {"type": "forwarded", "requests": fields})
-
-    def forwarded(self, src: str, requests: list[Any]) -> None:
-        """Another node sends its clients' requests. They go to the leader, if there is one."""
-        self.send_requests([Request(self.node.now(), *request) for request in requests])
-
-    def propose(self, requests: list[Request]) -> None:
-        """As the leader, appends operations to the log. Reads wait for `serve_reads` instead."""
-        for request in requests:
-            if request.op["type"] == "read":
-                self.waiting_reads.append(request)
-            else:
-                self.log.append(Entry(self.term, request.client, request.op, request.size))
-
-    def answer_client(self, client: str, op: Body, res: Body) -> None:
-        self.node.send(client, {**res, "in_reply_to": op["msg_id"]})
-
-    def give_up_requests(self) -> None:
-        """Fails old requests that were never forwarded. Forwarded ones may still take effect."""
-        before = (self.node.now() - REQUEST_TIMEOUT,)  # compares with a Request's first field
-        old = bisect_left(self.new_requests, before)
-        for _, client, op, _ in self.new_requests[:old]:
-            self.answer_client(client, op, RPCError.temporarily_unavailable("no leader").to_json())
-        del self.new_requests[:old]
-        del self.forwarded_requests[: bisect_left(self.forwarded_requests, before)]
-
     # Replication (section 5.3)
 
-    def replicate_log(self) -> None:
-        """Sends new entries, or a heartbeat. An unconfirmed entry is repeated once."""
-        now, receivers = self.node.now(), defaultdict(list)
-        for node_id, follower in self.followers.items():
-            previous = max(follower.resend_from - 1, self.log.base)
-            last = self.log.index_at_offset(previous, MESSAGE_SIZE)
-            pause = 0 if follower.acked_sent_at >= follower.sent_at else PAUSE
-            if last < follower.unsent_index:
-                pause = HEARTBEAT  # the message would have no unsent entry
-            if now >= follower.sent_at + pause * self.timeout:
-                follower.resend_from = follower.unsent_index  # in case this message is lost
-                follower.unsent_index, follower.sent_at = last + 1, now
-                receivers[previous, last].append(node_id)
-        for (previous, last), node_ids in receivers.items():  # most followers get the same message
-            self.node.broadcast({
-                "type": "append_entries", "term": self.term, "sent": now, "timeout": self.timeout,
-                "prev_log_index": previous, "prev_log_term": self.log[previous].term,
-                "entries": self.log.from_index(previous + 1, last),
-                "leader_commit": self.commit_index, "backlog": self.backlog,
-            }, node_ids)  # fmt: skip
+    def replicate_log(self, leadership: Leadership) -> None:
+        """Sends each follower its new entries, or a heartbeat if one is due. Ends the round."""
+        now, applied = self.node.now(), max(self.last_applied, leadership.first_index - 1)
+        self.backlog = self.log.last_index - applied + len(leadership.reads)
+        read_round = max((read.round for read in leadership.reads), default=0)
+        for node_id, follower in leadership.progress.items():
+            prev_index = max(follower.next_index - 1, self.log.base)
+            last_index = self.log.seek(prev_index, MESSAGE_SIZE)
+            has_entries = last_index >= follower.unsent_index
+            is_awaited = read_round > follower.sent_round
+            interval = HEARTBEAT_INTERVAL
+            if (has_entries or is_awaited) and not follower.snapshot:
+                interval = 0 if follower.acked_round >= follower.sent_round else BATCH_INTERVAL
+            if now < follower.sent_at + interval * self.timeout:
+                continue
+            follower.sent_round, follower.sent_at = leadership.round, now
+            header = {"timeout": self.timeout, "echo": [self.term, leadership.round, now]}
+            if follower.snapshot:
+                self.send(node_id, "install_snapshot", **header, **follower.snapshot.chunk)
+                continue
+            follower.next_index, follower.unsent_index = follower.unsent_index, last_index + 1
+            self.send(
+                node_id,
+                "append_entries",
+                **header,
+                prev_log_index=prev_index,
+                prev_log_term=self.log[prev_index].term,
+                entries=self.log.between(prev_index + 1, last_index),
+                leader_commit=self.commit_index,
+                backlog=self.backlog,
+            )
+        leadership.round += 1
 
-    def append_entries(
-        self, src: str, term: int, prev_log_index: int, prev_log_term: int, entries: list[Any],
-        leader_commit: int, sent: float, timeout: float, backlog: int,
-    ) -> None:  # fmt: skip
-        """The leader sends the entries after prev_log_index; in a heartbeat perhaps none."""
-        if self.accept_leader(src, term, timeout) and (
-            prev_log_index <= self.commit_index  # committed, so the leader has it (5.4.3)
-            or self.log.has(prev_log_index, prev_log_term)
-        ):
-            self.backlog = backlog
-            match_index = prev_log_index + len(entries)
-            self.merge_entries(prev_log_index + 1, entries)
-            self.commit_index = max(self.commit_index, min(leader_commit, match_index))
-            self.answer_leader(src, term, True, match_index, sent)
-        else:
-            self.answer_leader(src, term, False, self.commit_index, sent)
+    def on_append_entries(self, src: str, body: Body) -> None:
+        """Takes the leader's entries if the entry before them matches (figure 2)."""
+        prev_index = body["prev_log_index"]
+        success = self.accept_leader(src, body) and (
+            prev_index <= self.commit_index  # committed, so the leader has the same (5.4.3)
+            or self.log.has(prev_index, body["prev_log_term"])
+        )
+        match_index = self.commit_index
+        if success:
+            self.merge_entries(prev_index + 1, body["entries"])
+            match_index = prev_index + len(body["entries"])
+            self.commit_index = max(self.commit_index, min(body["leader_commit"], match_index))
+            self.backlog = body["backlog"]
+        self.send(
+            src, "append_entries_res", success=success, match_index=match_index, echo=body["echo"]
+        )
 
-    def accept_leader(self, src: str, term: int, timeout: float) -> bool:
-        """Follows the leader of this or a later term. False if the leader's term is over."""
-        self.maybe_step_down(term)
-        if term < self.term:
+    def accept_leader(self, src: str, body: Body) -> bool:
+        """Follows the sender of a leader's message. Returns False if its term is over."""
+        self.maybe_step_down(body["term"])
+        if body["term"] < self.term:
             return False
+        self.adopt_cluster(ClusterId(*body["cluster"]))
         if self.leader != src:
             self.role, self.leader = "follower", src
-            self.say(f"follower of {src}")
-            self.send_requests(self.forwarded_requests)  # earlier leaders may have lost them
-        self.timeout, self.promised_until = timeout, self.node.now() + timeout
+            self.note(f"follower of {src}")
+            self.forward_again()
+        self.timeout = body["timeout"]
+        self.sticky_until = self.node.now() + self.timeout
         self.reset_election_deadline()
         return True
 
-    def merge_entries(self, first: int, entries: list[Any]) -> None:
-        """Makes this log equal the leader's, up to the last of these entries.
-
-        Entries after them stay unless there is a conflict: a later message may have brought them.
-        """
-        for index, (term, *_) in enumerate(entries, first):
+    def merge_entries(self, first_index: int, entries: list[Any]) -> None:
+        """Adds entries. Only a conflict truncates the log, since the message may be an old one."""
+        for index, (term, _) in enumerate(entries, first_index):
             if index > self.commit_index and not self.log.has(index, term):
-                self.log.truncate(index - 1)
-                self.log.append(*[Entry(*entry) for entry in entries[index - first :]])
-                break
+                self.log.truncate_after(index - 1)
+                for entry in entries[index - first_index :]:
+                    self.log.append(Entry.from_json(*entry))
+                return
 
-    def answer_leader(self, src: str, term: int, success: bool, index: int, sent: float) -> None:
-        self.node.send(src, {"type": "append_entries_res", "term": self.term, "leader_term": term,
-                             "success": success, "match_index": index, "sent": sent})  # fmt: skip
+    def on_append_entries_res(self, src: str, body: Body) -> None:
+        """Advances a follower's progress or, after a rejection, goes back to its match index."""
+        follower = self.accept_reply(src, body)
+        if not (follower and self.leadership):
+            return
+        _, round, _ = body["echo"]
+        if body["success"]:
+            follower.next_index = max(follower.next_index, follower.match_index + 1)
+        elif round > follower.rewound_round and not follower.snapshot:
+            follower.rewound_round = follower.sent_round
+            follower.send_from(follower.match_index + 1)
+            if follower.match_index < self.log.base:
+                follower.snapshot = self.take_snapshot(self.leadership.round)
+                follower.sent_at = -math.inf
 
-    def append_entries_res(
-        self, src: str, term: int, leader_term: int, success: bool, match_index: int, sent: float
-    ) -> None:
-        """A follower's log equals this leader's at least up to `match_index`.
-
-        After a refusal, the leader sends the entries from `match_index + 1` on.
-        """
-        self.maybe_step_down(term)
-        if self.role != "leader" or leader_term != self.term:
-            return  # it answers a message of an earlier term
-        follower = self.followers[src]
-        follower.acked_sent_at = max(follower.acked_sent_at, sent)
-        follower.match_index = max(follower.match_index, match_index)
-        if sent == self.confirmed_at():  # with this answer, a majority has answered the message
-            self.round_trip += (self.node.now() - sent - self.round_trip) / 8
-            # A leader never raises the timeout: its lease would outlast the promises made so far.
-            if self.timeout > 2 * max(MIN_TIMEOUT, ROUND_TRIPS * self.round_trip):
+    def accept_reply(self, src: str, body: Body) -> Progress | None:
+        """Records a follower's reply, and returns its progress; None if the reply is obsolete."""
+        self.maybe_step_down(body["term"])
+        leadership, (term, round, sent_at) = self.leadership, body["echo"]
+        if not leadership or term != self.term or round <= leadership.progress[src].reset_round:
+            return None
+        follower = leadership.progress[src]
+        follower.match_index = max(follower.match_index, body["match_index"])
+        follower.acked_round = max(follower.acked_round, round)
+        follower.acked_sent_at = max(follower.acked_sent_at, sent_at)
+        if sent_at == leadership.confirmed_at():  # this reply completes a majority
+            leadership.round_trip += (self.node.now() - sent_at - leadership.round_trip) / 8
+            # Only an election raises the timeout: a longer lease would outlast earlier stickiness.
+            if self.timeout / 2 > max(MIN_TIMEOUT, leadership.round_trip / ROUND_TRIP):
                 self.timeout /= 2
-        if success:
-            follower.resend_from = max(follower.resend_from, follower.match_index + 1)
-        elif sent > follower.went_back_at:  # else the leader has gone back since that message
-            follower.went_back_at = self.node.now()
-            follower.resend_from = follower.unsent_index = follower.match_index + 1
-            if follower.unsent_index <= self.log.base:
-                self.send_snapshot(src, follower)
+        return follower
 
-    def advance_commit_index(self) -> None:
+    def advance_commit_index(self, leadership: Leadership) -> None:
         """Commits the entries that a majority has, if the last is of this term (section 5.4.2)."""
-        indexes = [follower.match_index for follower in self.followers.values()]
-        index = self.reached_by_majority(self.log.last_index, indexes)
+        index = leadership.quorum(self.log.last_index, lambda follower: follower.match_index)
         if index > self.commit_index and self.log[index].term == self.term:
             self.commit_index = index
+            self.cluster = ClusterId(self.cluster.id, is_committed=True)
 
     def advance_state_machine(self) -> None:
-        """Applies committed entries. The leader answers the clients, whichever node they asked.
-
-        An operation may be in the log twice, but takes effect once (section 8). A client's msg_ids
-        increase, so an operation is skipped if `sessions` has its msg_id or a later one.
-        """
-        for _, client, op, _ in self.log.from_index(self.last_applied + 1, self.commit_index):
-            if op and op["msg_id"] > self.sessions.get(client, -math.inf):  # {} is a no-op
-                self.sessions[client] = op["msg_id"]
-                res = self.apply(op)
-                if self.role == "leader":
-                    self.answer_client(client, op, res)
-        self.last_applied = self.commit_index
+        """Applies committed entries. The leader that appended an entry replies to its client."""
+        deadline = self.node.now() + TIME_SLICE
+        while self.last_applied < self.commit_index:
+            if self.node.now() > deadline:
+                return self.continue_later()
+            self.last_applied += 1
+            term, request = self.log[self.last_applied]
+            if request:
+                res = self.sessions.apply_once(request, self.last_applied, self.apply)
+                if self.leadership and term == self.term:
+                    self.reply(request, res)
 
     def apply(self, op: Body) -> Body:
         """Applies an operation to the state machine, and returns the body of the reply."""
@@ -622,236 +640,881 @@ class Raft(Server):
             self.state_machine, res = self.state_machine.apply(op)
             return res
 
-    def serve_reads(self) -> None:
-        """Answers reads without the log, once an entry of this term is committed (section 8).
+    def continue_later(self) -> None:
+        """Schedules a turn for unfinished work, and lets heartbeats through before it."""
+        self.node.after(TIME_SLICE / 10, lambda: None)
 
-        With a lease at once; else when a majority has answered a message that left after the read
-        came (thesis 6.4).
+    # Clients (section 8). Any node takes requests; the leader replies directly to the client.
+
+    def client_req(self, msg: Message) -> None:
+        if "msg_id" not in msg["body"]:
+            raise RPCError.malformed_request("a request needs a msg_id")
+        if self.backlog + len(self.new_requests) >= MAX_BACKLOG:
+            raise RPCError.temporarily_unavailable("too many requests are waiting; retry later")
+        self.new_requests.append((self.node.now(), parse_request(msg)))
+
+    def reply(self, request: Request, res: Body) -> None:
+        self.node.send(request.client, {**res, "in_reply_to": request.op["msg_id"]})
+
+    def forward_new_requests(self) -> None:
+        """Gives new requests to the leader, except retries whose reply this node already has."""
+        requests = []
+        while self.leader and self.new_requests:
+            arrived_at, request = self.new_requests.popleft()
+            if cached := self.sessions.replies.get(request.digest):
+                self.reply(request, cached[0])
+                continue
+            if request.digest:
+                request = Request(*request[:-1], checked_index=self.last_applied)
+            requests.append(request)
+            self.forwarded_requests.append((arrived_at, request))
+        self.forward(requests)
+
+    def forward_again(self) -> None:
+        """Gives a new leader the recent requests that earlier leaders may have lost."""
+        recent = (request for _, request in self.forwarded_requests)
+        self.forward([request for request in recent if request.digest not in self.sessions.replies])
+
+    def forward(self, requests: list[Request]) -> None:
+        if requests and self.leadership:
+            self.propose(self.leadership, requests, confirmations=1)
+        elif requests and self.leader:
+            self.send(self.leader, "forward", requests=requests)
+
+    def on_forward(self, src: str, body: Body) -> None:
+        """Proposes a follower's requests. If this node no longer leads, the follower resends them.
+
+        A sender in the same term has itself confirmed this leader, after the requests arrived.
         """
-        if self.waiting_reads and self.log[self.commit_index].term == self.term:
-            now = self.node.now()
-            confirmed = now if now < self.lease_end() else self.confirmed_at()
-            while self.waiting_reads and self.waiting_reads[0].came <= confirmed:
-                _, client, op, _ = self.waiting_reads.popleft()
-                self.answer_client(client, op, self.apply(op))
+        if self.leadership:
+            requests = [Request(*fields) for fields in body["requests"]]
+            self.propose(self.leadership, requests, 2 if body["term"] == self.term else 1)
+
+    def propose(self, leadership: Leadership, requests: list[Request], confirmations: int) -> None:
+        """Appends requests to the log, except reads, which wait for `serve_reads`.
+
+        `confirmations` nodes are known to have been in this term since the requests arrived.
+        """
+        # Until its no-op is committed, a leader does not know which entries are.
+        read_index = max(self.commit_index, leadership.first_index)
+        round = 0 if confirmations >= self.majority else leadership.round
+        for request in requests:
+            if request.op["type"] == "read":
+                leadership.reads.append(Read(request, read_index, round))
+            else:
+                self.log.append(Entry(self.term, request))
+
+    def serve_reads(self, leadership: Leadership) -> None:
+        """Serves each read once a majority has confirmed this leader (ReadIndex, thesis 6.4)."""
+        if not leadership.reads:
+            return
+        confirmed_round = leadership.quorum(math.inf, lambda follower: follower.acked_round)
+        if self.has_lease():
+            confirmed_round = math.inf
+        deadline, reads, leadership.reads = self.node.now() + TIME_SLICE, leadership.reads, []
+        for read in reads:
+            is_ready = read.round <= confirmed_round and read.read_index <= self.last_applied
+            if is_ready and self.node.now() <= deadline:
+                self.reply(read.request, self.apply(read.request.op))
+            else:
+                leadership.reads.append(read)
+        if self.node.now() > deadline:
+            self.continue_later()
+
+    def has_lease(self) -> bool:
+        """Whether a leader may skip the confirmation of a read (--lease-reads, thesis 6.4.1).
+
+        A follower votes for nobody, not even itself, for one election timeout after it hears from
+        its leader. A majority has heard from this one since `confirmed_at`. So no other leader can
+        be elected before the lease ends, provided that all clocks run at about the same speed.
+        """
+        return self.lease_reads and self.node.now() < self.lease_end()
+
+    def lease_end(self) -> float:
+        """Returns until when a leader can count on its followers' stickiness; -inf on others."""
+        if not self.leadership:
+            return -math.inf
+        return self.leadership.confirmed_at() + LEASE * self.timeout
+
+    def expire_requests(self) -> None:
+        """Fails old requests that were never forwarded. Forwarded ones may still take effect."""
+        cutoff = self.node.now() - REQUEST_TIMEOUT
+        while self.new_requests and self.new_requests[0][0] < cutoff:
+            _, request = self.new_requests.popleft()
+            self.reply(request, RPCError.temporarily_unavailable("no leader").to_json())
+        while self.forwarded_requests and self.forwarded_requests[0][0] < cutoff:
+            self.forwarded_requests.popleft()
 
     # Snapshots (section 7)
 
-    def compact(self) -> None:
-        """Discards old applied entries if the log is large. Storage gets a snapshot first."""
-        index, log = self.last_applied, self.log
-        # Snapshots are costly, so the log must also have grown by the size of the last one.
-        size = self.storage.snapshot_size if self.storage else 0
-        if log.index_at_offset(index, -2 * LOG_KEPT - size) > log.base:
-            if self.storage:
-                self.storage.save_snapshot(log, index, self.snapshot())
-            log.discard_through(log.index_at_offset(index, -LOG_KEPT))
+    def take_snapshot(self, round: int = 0) -> SnapshotReader:
+        """Takes a snapshot of the applied state. That is cheap, because the Map is immutable."""
+        last_term, id = self.log[self.last_applied].term, [self.term, round]
+        return SnapshotReader(id, self.last_applied, last_term, self.state_machine, self.sessions)
 
-    def snapshot(self) -> Any:
-        """The state as JSON: the items of the map and the sessions."""
-        return [[*self.state_machine.map.items()], [*self.sessions.items()]]
+    def save_snapshot(self, storage: Storage) -> None:
+        """Saves one chunk of a snapshot. Starts one if the log has outgrown the last one."""
+        threshold = self.log.seek(self.last_applied, -LOG_KEPT - storage.snapshot_size)
+        if threshold > storage.snapshot_index and not (self.saving or self.receiving):
+            self.saving = self.take_snapshot()
+        if self.saving:
+            storage.save_chunk(self.saving.chunk)
+            if not self.saving.advance():
+                self.saving = None
 
-    def restore(self, index: int, snapshot: Any) -> None:
-        """Replaces the state by that after entry `index`."""
-        items, sessions = snapshot
-        self.state_machine, self.sessions = Map(dict(items)), dict(sessions)
-        self.commit_index = self.last_applied = index
+    def compact_log(self) -> None:
+        """Discards a slice of the old entries that neither a restart nor a follower needs."""
+        index = self.log.seek(self.last_applied, -LOG_KEPT)
+        for follower in self.leadership.progress.values() if self.leadership else ():
+            silence = self.node.now() - follower.acked_sent_at
+            if silence > MAX_TIMEOUT:
+                follower.snapshot = None
+            if follower.snapshot or silence < self.timeout:
+                needed = follower.snapshot.last_index if follower.snapshot else follower.match_index
+                index = min(index, max(needed, self.log.seek(self.last_applied, -MAX_LOG_KEPT)))
+        if self.storage:
+            index = min(index, self.storage.snapshot_index)
+        self.log.discard_through(min(index, self.log.seek(self.log.base, DISCARD_SIZE)))
 
-    def send_snapshot(self, node_id: str, follower: Follower) -> None:
-        """Sends the state to a follower that lacks entries which this log has discarded."""
-        index, now = self.last_applied, self.node.now()
-        follower.resend_from, follower.unsent_index, follower.sent_at = index + 1, index + 1, now
-        self.node.send(node_id, {
-            "type": "install_snapshot", "term": self.term, "sent": now, "timeout": self.timeout,
-            "last_index": index, "last_term": self.log[index].term, "snapshot": self.snapshot(),
-        })  # fmt: skip
+    def on_install_snapshot(self, src: str, body: Body) -> None:
+        """Takes a chunk of a snapshot (figure 13). It is committed, whichever leader sent it."""
+        self.accept_leader(src, body)
+        if body["last_index"] > self.commit_index:
+            if body["offset"] == 0 and not (self.receiving and self.receiving.id >= body["id"]):
+                self.receive_into(SnapshotBuilder(body["id"]))
+            if self.receiving and self.receiving.expects(body):
+                self.receiving.add(body)
+                if self.storage:
+                    self.storage.save_chunk(body)
+                if body["done"]:
+                    self.adopt_cluster(ClusterId(*body["cluster"]))
+                    self.install_snapshot(self.receiving)
+        self.send(
+            src,
+            "install_snapshot_res",
+            id=body["id"],
+            offset=body["offset"],
+            success=bool(self.receiving and self.receiving.has(body)),
+            match_index=self.commit_index,
+            echo=body["echo"],
+        )
 
-    def install_snapshot(
-        self, src: str, term: int, last_index: int, last_term: int, snapshot: Any, sent: float,
-        timeout: float,
-    ) -> None:  # fmt: skip
-        """The leader sends a snapshot in place of entries that it has discarded."""
-        is_current = self.accept_leader(src, term, timeout)
-        if last_index > self.commit_index:  # of any term: what is in a snapshot is committed
-            self.restore(last_index, snapshot)
-            if self.log.has(last_index, last_term):
-                self.log.discard_through(last_index)  # later entries stay (figure 13)
-            else:
-                self.log = Log(last_index, last_term)
-            if self.storage:
-                self.storage.save_snapshot(self.log, last_index, snapshot)
-        self.answer_leader(src, term, is_current, self.commit_index, sent)
+    def receive_into(self, snapshot: SnapshotBuilder | None) -> None:
+        """Drops any unfinished snapshot, received or saved: storage has room for only one."""
+        if self.receiving:
+            self.garbage.append(self.receiving.root)
+        self.receiving, self.saving = snapshot, None
+
+    def install_snapshot(self, snapshot: SnapshotBuilder) -> None:
+        if self.log.has(snapshot.last_index, snapshot.last_term):
+            self.log.discard_through(snapshot.last_index)  # later entries stay
+        else:
+            self.log = Log(snapshot.last_index, snapshot.last_term)
+        with self.lock:
+            self.garbage.append(self.state_machine.map.root)
+            self.state_machine, self.sessions = snapshot.state_machine(), snapshot.sessions
+        self.commit_index = self.last_applied = snapshot.last_index
+        self.receiving = None
+        self.note(f"installed a snapshot up to index {snapshot.last_index}")
+
+    def on_install_snapshot_res(self, src: str, body: Body) -> None:
+        """Continues with the next chunk, or with the entries after the snapshot."""
+        follower = self.accept_reply(src, body)
+        if not (follower and follower.snapshot and follower.snapshot.is_at(body)):
+            return
+        follower.sent_at = -math.inf
+        if not (body["success"] and follower.snapshot.advance()):
+            # It has installed the snapshot, or a restart has lost the chunks and it needs another.
+            follower.snapshot = None
+            follower.rewound_round = follower.sent_round
+            follower.send_from(follower.match_index + 1)
+
+    def free_garbage(self) -> None:
+        """Frees a slice of the tries that snapshots have replaced. A large one takes a second."""
+        for _ in range(200):
+            if self.garbage and type(node := self.garbage.pop()) is list:
+                self.garbage += node
+
+    # Restarts, and recovery from a loss of state. `Recovery` explains the protocol.
+
+    def load(self) -> None:
+        """Starts with the stored state, or without any if that is missing or damaged."""
+        if not self.storage:
+            self.start(HardState(), Log(), SnapshotBuilder())
+            self.note("state is in memory only; use --data-dir to keep it across restarts")
+            return
+        try:
+            self.start(*self.storage.open(self.node.node_id, self.node.node_ids))
+        except DamageError as error:
+            problem = f"{self.storage.path} is damaged: {error}"
+            if not self.node.other_node_ids:
+                hint = "Restore its folder from a backup, or start with an empty --data-dir."
+                raise SystemExit(f"{problem}. There is no peer to recover from. {hint}") from None
+            self.discard_state(problem)
+        self.note(f"state is stored in {self.storage.path}")
+
+    def hard_state(self) -> HardState:
+        has_lost_state = bool(self.recovery and self.recovery.has_lost_state)
+        return HardState(
+            self.term,
+            self.voted_for,
+            self.timeout,
+            self.cluster,
+            has_lost_state,
+            self.catch_up_position,
+        )
+
+    def discard_state(self, reason: str) -> None:
+        if self.storage:
+            reason += f"; moved its files to {self.storage.set_aside()}"
+        self.start(HardState(has_lost_state=True), Log(), SnapshotBuilder())
+        self.note(f"recovering: {reason}")
+
+    def adopt_cluster(self, cluster: ClusterId) -> None:
+        """Takes a leader's cluster id, which does not conflict with this node's."""
+        if cluster.id != self.cluster.id:
+            self.log.truncate_after(0)  # its first leader never committed, and was replaced
+        if not self.cluster.is_committed:
+            self.cluster = cluster
+
+    def on_other_cluster(self, src: str, body: Body) -> None:
+        """Ignores a node of another cluster, unless it leads a majority: then this log is wrong."""
+        if body["type"] in LEADER_MESSAGES and ClusterId(*body["cluster"]).is_committed:
+            self.discard_state(f"its log is not from the cluster that {src} leads")
+
+    def advance_recovery(self) -> None:
+        """Probes the peers, and rejoins the cluster once their replies allow it."""
+        recovery = self.recovery
+        if not recovery:
+            return
+        if recovery.is_surely_new_cluster():
+            self.recovery = None
+            if self.node.node_id == self.node.node_ids[0]:
+                self.become_candidate()  # there is no leader to wait for, or to disrupt
+        elif recovery.is_complete():
+            self.rejoin(list(recovery.replies.values()))
+        elif self.node.now() >= recovery.probe_at:
+            recovery.probe_at = self.node.now() + RETRY_INTERVAL
+            for node_id in self.node.other_node_ids:
+                self.send(node_id, "probe", echo=self.nonce)
+            if status := recovery.new_status():
+                self.note(status)
+
+    def on_probe(self, src: str, body: Body) -> None:
+        """Describes this node to a peer without state. A leader forgets what that peer had."""
+        self.advance_recovery()  # in a new cluster, so that its probe precedes the first election
+        if self.leadership:
+            index, round = self.log.last_index + 1, self.leadership.round
+            self.leadership.progress[src] = Progress(index, index, reset_round=round - 1)
+        self.send(
+            src,
+            "probe_res",
+            position=self.voting_position(),
+            has_state=not self.recovery and self.log.position >= self.catch_up_position,
+            has_lost_state=self.hard_state().has_lost_state,
+            echo=body["echo"],
+        )
+
+    def on_probe_res(self, src: str, body: Body) -> None:
+        if self.recovery and body["echo"] == self.nonce:
+            self.recovery.add_reply(src, body)
+
+    def rejoin(self, replies: list[Body]) -> None:
+        """Assumes the worst about what this node has forgotten, and follows a leader again."""
+        self.advance_term(max(reply["term"] for reply in replies))
+        self.voted_for = self.node.node_id  # it may have voted in this term already
+        self.catch_up_position = max(tuple(reply["position"]) for reply in replies)
+        self.cluster = max(ClusterId(*reply["cluster"]) for reply in replies)
+        self.become_follower("recovered from its peers")
+        self.reset_election_deadline()
+
+    def voting_position(self) -> tuple[int, int]:
+        """Returns the log position that this node defends with its vote."""
+        return max(self.log.position, self.catch_up_position)
+
+    def may_campaign(self) -> bool:
+        if self.recovery:
+            return self.recovery.may_be_new_cluster()
+        return self.log.position >= self.catch_up_position
 
 
-HardState = tuple[int, str | None, float]  # term, vote and election timeout
-FORMAT = 10  # version of the tables
+LEADER_MESSAGES = ("append_entries", "install_snapshot")
+
+
+class ClusterId(NamedTuple):
+    """Identifies a log's origin: terms and indexes alone can coincide between two clusters.
+
+    The first leader chooses the id at random. Like an entry, it can be replaced until it commits.
+    """
+
+    id: int = 0  # 0 until the node has heard from a leader
+    is_committed: bool = False
+
+    def conflicts_with(self, id: int, is_committed: bool) -> bool:
+        return id != self.id and 0 not in (id, self.id) and (is_committed or self.is_committed)
+
+
+class HardState(NamedTuple):
+    """The persistent state other than the log (figure 2)."""
+
+    term: int = 0
+    voted_for: str | None = None
+    timeout: float = FIRST_TIMEOUT  # the election timeout, so that stickiness survives a restart
+    cluster: ClusterId = ClusterId()
+    has_lost_state: bool = False  # see `Recovery`
+    catch_up_position: tuple[int, int] = (0, 0)  # the best log position that `Recovery` found
+
+
+class Recovery:
+    """The state of a node that has no term: either its cluster is new, or it has lost its state.
+
+    Raft assumes that a node never forgets its vote or its log. A wiped disk, a damaged file and a
+    restart in memory all break that assumption. The cure follows Viewstamped Replication (Liskov
+    and Cowling 2012, section 4.3):
+
+    1. The node probes its peers. A nonce proves that a reply is newer than the loss.
+    2. If a majority is blank, and nothing shows that there ever was a log, the cluster is new and
+       may elect its first leader. Otherwise the node does not vote, campaign or acknowledge.
+    3. It waits for *all* peers, since any of them may hold a vote or an acknowledgement that it
+       sent before the loss. Enough of them must have state to overlap with every majority.
+    4. It adopts the highest term, with its vote spent. It votes as if it had the best log among
+       the replies, and does not campaign or count as having state until its own log is as good.
+    5. A leader that is probed forgets the node's progress, and ignores its earlier replies.
+    """
+
+    def __init__(self, node: Node, has_lost_state: bool) -> None:
+        self.peers = set(node.other_node_ids)
+        self.majority = majority(len(self.peers) + 1)
+        self.has_lost_state = has_lost_state  # whether the cluster is known to have had a log
+        self.replies: dict[str, Body] = {}  # the latest from each peer
+        self.blank_peers: set[str] = set()  # those that have had no term since this node started
+        self.probe_at = node.now() + FIRST_TIMEOUT  # by then, Maelstrom has started all peers
+        self.status = ""  # as last logged
+        self.has_heard_peer = False
+
+    def admits(self, src: str, body: Body) -> bool:
+        """Learns what a peer's message reveals, and returns whether the node may handle it."""
+        if not self.has_heard_peer:
+            self.has_heard_peer, self.probe_at = True, -math.inf
+        if ClusterId(*body["cluster"]).id:  # only a leader creates one
+            self.has_lost_state = True
+        if body["type"] == "request_vote" and src in self.blank_peers:
+            return not self.has_lost_state  # the candidate has seen the blank majority
+        if body["type"] in ("request_vote", "request_vote_res"):
+            return self.may_be_new_cluster()
+        return body["type"] in ("probe", "probe_res")
+
+    def add_reply(self, src: str, reply: Body) -> None:
+        self.replies[src] = reply
+        if reply["has_lost_state"]:
+            self.has_lost_state = True
+        elif reply["term"] == 0:
+            self.blank_peers.add(src)
+
+    def may_be_new_cluster(self) -> bool:
+        return not self.has_lost_state and 1 + len(self.blank_peers) >= self.majority
+
+    def is_surely_new_cluster(self) -> bool:
+        return not self.has_lost_state and self.blank_peers == self.peers
+
+    def is_complete(self) -> bool:
+        return self.replies.keys() == self.peers and not self.lacks_state()
+
+    def lacks_state(self) -> bool:
+        """Whether the replies could all have missed a committed entry, or mix two clusters."""
+        with_state = sum(reply["has_state"] for reply in self.replies.values())
+        cluster_ids = {ClusterId(*reply["cluster"]).id for reply in self.replies.values()} - {0}
+        return with_state + self.majority <= len(self.peers) + 1 or len(cluster_ids) > 1
+
+    def new_status(self) -> str:
+        """Describes what a node that lost its state is waiting for; "" if that has not changed."""
+        if silent := sorted(self.peers - self.replies.keys()):
+            status = f"recovering: has no state, and waits for a reply from {', '.join(silent)}"
+        else:
+            status = (
+                "cannot recover yet: too few nodes have this cluster's state, so acknowledged "
+                "writes may be lost. If this persists, restore their files, or start all nodes "
+                "with an empty --data-dir"
+            )
+        if not self.has_lost_state or status == self.status:
+            return ""
+        self.status = status
+        return status
+
+
+class Sessions:
+    """The replies to recent requests, so that each takes effect once (section 8, thesis 6.3).
+
+    A request can be in the log several times: its client may retry it, and nodes forward it again
+    to each new leader. This table is replicated state, so all nodes skip the same copies.
+
+    The oldest replies are evicted. A copy of an evicted request must still not be applied, however
+    long a paused node has held it. So the node that forwards a request first looks it up in its own
+    table, and stamps it with its last applied index. Any other copy comes later in the log, and is
+    still cached unless a later entry has been evicted.
+    """
+
+    def __init__(self) -> None:
+        # By digest, oldest first: the reply's body, its size, and the index of its entry
+        self.replies: OrderedDict[str, tuple[Body, int, int]] = OrderedDict()
+        self.size = 0
+        self.evicted_index = 0  # of the last reply that was evicted
+
+    def apply_once(self, request: Request, index: int, apply: Callable[[Body], Body]) -> Body:
+        """Applies the request at a log index, unless it is a copy. Returns the reply's body."""
+        if cached := self.replies.get(request.digest):
+            return cached[0]
+        if request.checked_index < self.evicted_index:
+            return RPCError.timeout("too old to know whether it was applied before").to_json()
+        res = apply(request.op)
+        size = 280 + (len(encode(res)) if "txn" in res else 0)  # other replies are short
+        self.add(request.digest, res, size, index)
+        return res
+
+    def add(self, digest: str, res: Body, size: int, index: int) -> None:
+        self.replies[digest] = res, size, index
+        self.size += size
+        while self.size > SESSION_WINDOW:
+            _, (_, evicted_size, self.evicted_index) = self.replies.popitem(last=False)
+            self.size -= evicted_size
+
+
+class SnapshotReader:
+    """Cuts a snapshot into chunks for `SnapshotBuilder`, one at a time. `chunk` is the current one.
+
+    Two snapshots of the same state can have different chunks, so each has an id: [term, round].
+    """
+
+    def __init__(
+        self, id: list[int], last_index: int, last_term: int, state: Map, sessions: Sessions
+    ) -> None:
+        self.last_index = last_index
+        self.header = {
+            "id": id,
+            "last_index": last_index,
+            "last_term": last_term,
+            "evicted_index": sessions.evicted_index,
+        }
+        self.unread = chain(
+            (("replies", reply) for reply in list(sessions.replies.items())),
+            (("items", item) for item in state.map.pairs()),
+        )
+        self.chunk = self.read(0)
+
+    def read(self, offset: int) -> Body:
+        chunk: Body = {**self.header, "offset": offset, "replies": [], "items": [], "size": 0}
+        for field, value in self.unread:
+            chunk[field].append(value)
+            chunk["size"] += 100 + len(repr(value))  # even a short item takes time
+            if chunk["size"] >= CHUNK_SIZE:
+                return {**chunk, "done": False}
+        return {**chunk, "done": True}
+
+    def advance(self) -> bool:
+        """Moves on to the next chunk. Returns False if there is none."""
+        if self.chunk["done"]:
+            return False
+        self.chunk = self.read(self.chunk["offset"] + 1)
+        return True
+
+    def is_at(self, reply: Body) -> bool:
+        """Whether a reply is about the current chunk."""
+        return bool(reply["id"] == self.chunk["id"] and reply["offset"] == self.chunk["offset"])
+
+
+class SnapshotBuilder:
+    """Assembles a snapshot from its chunks, in order. Without any, it is the empty state."""
+
+    def __init__(self, id: list[int] | None = None) -> None:
+        self.id = id or []
+        self.chunk_count = self.last_index = self.last_term = 0
+        self.sessions = Sessions()
+        self.root: TrieNode = {}
+
+    def expects(self, chunk: Body) -> bool:
+        return bool(chunk["id"] == self.id and chunk["offset"] == self.chunk_count)
+
+    def has(self, chunk: Body) -> bool:
+        return bool(chunk["id"] == self.id and chunk["offset"] < self.chunk_count)
+
+    def add(self, chunk: Body) -> None:
+        for digest, reply in chunk["replies"]:
+            self.sessions.add(digest, *reply)
+        for key, value in chunk["items"]:
+            self.root = trie_insert(self.root, key, value, in_place=True)
+        self.last_index, self.last_term = chunk["last_index"], chunk["last_term"]
+        self.sessions.evicted_index = chunk["evicted_index"]
+        self.chunk_count += 1
+
+    def state_machine(self) -> Map:
+        return Map(Trie(self.root))
+
+
+class DamageError(Exception):
+    """A node's files do not hold what it wrote."""
 
 
 class Storage:
-    """A node's persistent state (figure 2) in a SQLite file. It outlives the process."""
+    """A node's persistent state, in the SQLite database <node>.db. Each turn is one transaction.
+
+    The tables hold rows of JSON: `entry` by log index, `chunk` for snapshots, and one `state` row
+    with the hard state and the extent of the other two. A new snapshot is written beside the last
+    complete one, in odd or even rows, so a crash in the middle loses nothing.
+
+    Each row has a checksum. That is not enough, because SQLite silently drops the commits after a
+    damaged part of its write-ahead log. So <node>.commits counts the commits. It is written after
+    each one, without a sync: it may lag behind the database, but if it is ahead, commits were lost.
+    """
+
+    FORMAT = 11  # version of the tables
 
     def __init__(self, folder: str) -> None:
-        # Maelstrom starts nodes elsewhere than where the command was typed.
-        self.folder = Path(os.environ.get("PWD", "."), folder)
-        self.snapshot_size = 0  # characters of the last snapshot that was written
+        # Maelstrom starts nodes in a temporary folder, but leaves $PWD as the user had it.
+        self.folder = Path(os.environ.get("PWD", "."), folder).absolute()
 
-    def open(self, node_id: str, node_ids: list[str]) -> tuple[HardState, Log, Any]:
-        """Returns the hard state, the log, and the snapshot at its base."""
+    def open(self, node_id: str, node_ids: list[str]) -> tuple[HardState, Log, SnapshotBuilder]:
+        """Returns the stored state. Raises DamageError, and then has changed no file."""
+        self.owner = [self.FORMAT, node_id, node_ids]
         self.path = self.folder / f"{node_id}.db"
-        with self.must_work():
+        self.counter_path = self.folder / f"{node_id}.commits"
+        self.db: sqlite3.Connection | None = None
+        self.salt = self.commits = 0
+        with self.exit_on_error():
             self.folder.mkdir(parents=True, exist_ok=True)
-            self.path.touch()  # fails if this user may not write it; SQLite tells less
-            self.db = sqlite3.connect(self.path, timeout=0, check_same_thread=False)
-            self.db.execute("PRAGMA locking_mode = exclusive")  # no other process may use the file
-            self.db.execute("PRAGMA journal_mode = wal")  # a commit is one write and one sync
-            self.db.execute("PRAGMA synchronous = full")
-            self.db.execute("CREATE TABLE IF NOT EXISTS state (name PRIMARY KEY, value)")
-            self.db.execute("CREATE TABLE IF NOT EXISTS entry (at INTEGER PRIMARY KEY, value)")
-            try:
-                if self.db.execute("PRAGMA integrity_check").fetchone() != ("ok",):
-                    raise ValueError
-                state = {k: json.loads(v) for k, v in self.db.execute("SELECT * FROM state")}
-                index, term, snapshot = state.get("snapshot", (0, 0, ([], [])))
-                log = Log(index, term)
-                rows = self.db.execute("SELECT value FROM entry WHERE at > ? ORDER BY at", (index,))
-                log.append(*(Entry(*json.loads(value)) for (value,) in rows))
-            except (sqlite3.Error, TypeError, ValueError):
-                raise ValueError("it is damaged") from None
-            made_for = [FORMAT, node_id, node_ids]
-            if state and state.get("made_for") != made_for:  # a copied file has another's vote
-                raise ValueError("another node, cluster or version of raft.py has written it")
-            self.hard_state = tuple(state.get("hard_state", (0, None, FIRST_TIMEOUT)))
-            log.saved_index = log.last_index
-        with self.must_work(), self.db:  # all changes of the block are on the disk then, or none
-            self.put("made_for", made_for)
-        return self.hard_state, log, snapshot
+            self.read_counter()
+            if self.commits:
+                return self.load()
+            self.create()
+            return HardState(), Log(), SnapshotBuilder()
+
+    def create(self) -> None:
+        """Starts an empty database. The counter comes first: a database without it is damaged."""
+        self.salt = int.from_bytes(os.urandom(4), "big")  # ties all rows to this counter file
+        self.snapshot_slot = self.snapshot_chunks = self.snapshot_index = self.snapshot_size = 0
+        self.write_counter(sync=True)
+        db = self.connect()
+        for table in ("state", "entry", "chunk"):
+            db.execute(f"CREATE TABLE IF NOT EXISTS {table} (id INTEGER PRIMARY KEY, crc, json)")
+
+    def load(self) -> tuple[HardState, Log, SnapshotBuilder]:
+        try:
+            # Read-only, because closing any other connection would rewrite a damaged file.
+            uri = f"{self.path.as_uri()}?mode=ro"
+            with closing(sqlite3.connect(uri, uri=True, timeout=0)) as db:
+                stored = self.read_state(db)
+            self.connect()
+            return stored
+        except (sqlite3.Error, ValueError, MemoryError) as error:
+            if any(text in str(error) for text in ("is locked", "unable to open", "I/O error")):
+                raise  # the data may be intact
+            raise DamageError(" ".join(str(error).split())) from None
+
+    def read_state(self, db: sqlite3.Connection) -> tuple[HardState, Log, SnapshotBuilder]:
+        if db.execute("PRAGMA integrity_check").fetchone() != ("ok",):
+            raise DamageError("it fails SQLite's integrity check")
+        state = self.get(db, "state", 0)
+        if state["commits"] < self.commits:
+            raise DamageError(f"it has only {state['commits']} of {self.commits} commits")
+        if state["owner"] != self.owner:
+            raise SystemExit(
+                f"{self.path} was written for [format, node, nodes] {state['owner']}, not for "
+                f"{self.owner}. Give all nodes an empty --data-dir."
+            )
+        self.commits = state["commits"]
+        self.snapshot_slot, self.snapshot_chunks, self.snapshot_size = state["snapshot"]
+        snapshot = SnapshotBuilder()
+        for offset in range(self.snapshot_chunks):
+            snapshot.add(self.get(db, "chunk", 2 * offset + self.snapshot_slot))
+        self.snapshot_index = snapshot.last_index
+        log = Log(snapshot.last_index, snapshot.last_term)
+        for index in range(log.base + 1, state["last_index"] + 1):
+            log.append(Entry.from_json(*self.get(db, "entry", index)))
+        log.saved_index = log.last_index
+        hard = HardState(*state["hard_state"])
+        cluster, (term, index) = ClusterId(*hard.cluster), hard.catch_up_position
+        return hard._replace(cluster=cluster, catch_up_position=(term, index)), log, snapshot
+
+    def connect(self) -> sqlite3.Connection:
+        db = self.db = sqlite3.connect(self.path, timeout=0, check_same_thread=False)
+        db.execute("PRAGMA locking_mode = exclusive")  # no other process may use the file
+        db.execute("PRAGMA journal_mode = wal")  # a commit is one write and one sync
+        db.execute("PRAGMA synchronous = full")
+        db.execute("BEGIN IMMEDIATE")  # fails now if the file is not writable
+        self.saved: object = None  # what the last commit wrote
+        return db
 
     def save(self, hard_state: HardState, log: Log) -> None:
-        """Writes the hard state and the new entries."""
-        if hard_state == self.hard_state and log.saved_index == log.last_index:
+        """Commits the hard state, the changes to the log, and this turn's snapshot chunks."""
+        assert self.db
+        summary = hard_state, log.base, log.last_index
+        is_unchanged = summary == self.saved and log.saved_index == log.last_index
+        if is_unchanged and not self.db.in_transaction:
             return
-        with self.must_work(), self.db:
-            self.db.execute("DELETE FROM entry WHERE at > ?", (log.saved_index,))
-            rows = enumerate(map(encode, log.from_index(log.saved_index + 1)), log.saved_index + 1)
-            self.db.executemany("INSERT INTO entry VALUES (?, ?)", rows)
-            self.put("hard_state", hard_state)
-        self.hard_state, log.saved_index = hard_state, log.last_index
+        with self.exit_on_error():
+            first = log.saved_index + 1
+            self.put("entry", enumerate(log.between(first, log.last_index), first))
+            self.db.execute("DELETE FROM entry WHERE id <= ?", (log.base,))
+            self.commits += 1
+            state = {
+                "owner": self.owner,
+                "commits": self.commits,
+                "hard_state": hard_state,
+                "last_index": log.last_index,
+                "snapshot": [self.snapshot_slot, self.snapshot_chunks, self.snapshot_size],
+            }
+            self.put("state", [(0, state)])
+            self.db.commit()
+            self.write_counter(sync=self.commits == 1)  # 0 must mean that there is no state
+        self.saved, log.saved_index = summary, log.last_index
 
-    def save_snapshot(self, log: Log, index: int, snapshot: Any) -> None:
-        """Writes a snapshot. Deletes the entries in it, and truncated ones."""
-        with self.must_work(), self.db:
-            self.snapshot_size = self.put("snapshot", (index, log[index].term, snapshot))
-            self.db.execute("DELETE FROM entry WHERE at <= ? OR at > ?", (index, log.saved_index))
+    def save_chunk(self, chunk: Body) -> None:
+        """Writes a chunk of a new snapshot. With its last chunk, it replaces the old snapshot."""
+        slot, offset = 1 - self.snapshot_slot, chunk["offset"]
+        with self.exit_on_error():
+            self.put("chunk", [(2 * offset + slot, chunk)])
+        if chunk["done"]:
+            self.snapshot_slot, self.snapshot_chunks = slot, offset + 1
+            self.snapshot_index = chunk["last_index"]
+            self.snapshot_size = offset * CHUNK_SIZE + chunk["size"]
 
-    def put(self, name: str, value: Any) -> int:
-        """Stores a value. Returns the length of its text."""
-        text = encode(value)
-        self.db.execute("REPLACE INTO state VALUES (?, ?)", (name, text))
-        return len(text)
+    def set_aside(self) -> Path:
+        """Moves the node's files into a new folder, which it returns, and starts without state."""
+        with self.exit_on_error():
+            if self.db:
+                self.db.close()
+            names = (self.path.with_suffix(f".damaged-{number}") for number in count(1))
+            aside = next(name for name in names if not name.exists())
+            aside.mkdir()
+            # The counter goes last, so that a crash in between is detected as damage again.
+            for path in (*self.database_files(), self.counter_path):
+                if path.exists():
+                    path.rename(aside / path.name)
+            self.commits = 0
+            self.create()
+        return aside
+
+    def database_files(self) -> list[Path]:
+        return [Path(f"{self.path}{suffix}") for suffix in ("", "-wal", "-shm")]
+
+    def put(self, table: str, rows: Iterable[tuple[int, Any]]) -> None:
+        assert self.db
+        texts = ((id, encode(value).encode()) for id, value in rows)
+        values = [(id, self.checksum(table, id, text), text) for id, text in texts]
+        self.db.executemany(f"REPLACE INTO {table} VALUES (?, ?, ?)", values)
+
+    def get(self, db: sqlite3.Connection, table: str, id: int) -> Any:
+        row = db.execute(f"SELECT crc, json FROM {table} WHERE id = ?", (id,)).fetchone()
+        if not (row and type(row[1]) is bytes and row[0] == self.checksum(table, id, row[1])):
+            raise DamageError(f"row {id} of the table {table} is missing or has a wrong checksum")
+        return json.loads(row[1])
+
+    def checksum(self, table: str, id: int, text: bytes) -> int:
+        return crc32(text, crc32(f"{table} {id}".encode(), self.salt))
+
+    def counter_line(self) -> bytes:
+        line = b"%08x %016x" % (self.salt, self.commits)
+        return b"%s %08x\n" % (line, crc32(line))
+
+    def read_counter(self) -> None:
+        """Reads `salt` and `commits`. There are no commits if the node has no files."""
+        line = self.counter_path.read_bytes() if self.counter_path.exists() else b""
+        if not line and not any(path.exists() for path in self.database_files()):
+            return
+        with suppress(ValueError):
+            self.salt, self.commits, _ = (int(word, 16) for word in line.split())
+        if line != self.counter_line():
+            raise DamageError(f"{self.counter_path.name} is missing or has a wrong checksum")
+        if self.commits and not self.path.exists():
+            raise DamageError("it is missing")
+
+    def write_counter(self, sync: bool) -> None:
+        file = os.open(self.counter_path, os.O_WRONLY | os.O_CREAT, 0o644)  # without truncating it
+        try:
+            os.write(file, self.counter_line())
+            if sync:
+                os.fsync(file)
+        finally:
+            os.close(file)
 
     @contextmanager
-    def must_work(self) -> Iterator[None]:
-        """Ends the node if the block fails, since nobody knows then what is on the disk."""
+    def exit_on_error(self) -> Iterator[None]:
+        """Exits if the block fails: nobody knows then what is on the disk."""
         try:
             yield
-        except (sqlite3.Error, OSError, ValueError) as error:
-            why = " ".join(str(error).split())  # SQLite may quote a damaged file, with its newlines
-            advice = "To start anew, give all nodes an empty --data-dir."
-            if isinstance(error, (OSError, sqlite3.OperationalError)):  # the data may be good
-                advice = "See that the disk has room, and that no other user or node has the file."
-            raise SystemExit(f"{self.path} cannot be used: {why}. {advice}") from None
+        except (sqlite3.Error, OSError) as error:
+            hint = "Check that the disk has space, and that no other user or node has the file."
+            raise SystemExit(f"{self.path} cannot be used: {error}. {hint}") from None
+
+
+# The rest of the state machine: transactions, JSON equality, and an immutable dict
+
+
+def transact(state: Map, txn: list[Any]) -> tuple[Map, Body]:
+    """Applies a list of ["r", key, null], ["w", key, value] and ["append", key, element].
+
+    Returns the resulting Map and the reply. If that is an error, no operation has taken effect.
+    """
+    map, results, size = state.map, [], 0
+    for f, k, v in txn:
+        if f == "r":
+            v = map.get(k)
+        elif f == "w":
+            map |= {k: v}
+        elif isinstance(old := map.get(k), list | None):
+            map |= {k: [*(old or []), v]}
+            value_size = len(encode(map[k]))
+            size += value_size  # an append costs as much as a read of its list
+            if value_size > MAX_VALUE_SIZE:
+                text = f"the list at key {k!r:.100} would exceed {MAX_VALUE_SIZE:,} bytes"
+                return state, RPCError.abort(text).to_json()
+        else:
+            text = f"cannot append to key {k!r:.100}: its value {old!r:.100} is not a list"
+            return state, RPCError.malformed_request(text).to_json()
+        results.append([f, k, v])
+        size += len(encode(results[-1])) + 1
+        if size > MAX_REPLY_SIZE:
+            text = f"the transaction reads or returns over {MAX_REPLY_SIZE:,} bytes; split it"
+            return state, RPCError.abort(text).to_json()
+    return Map(map), {"type": "txn_ok", "txn": results}
+
+
+def json_equal(a: Any, b: Any) -> bool:
+    """Compares two JSON values. Python's == would also take true for 1, and false for 0."""
+    if a != b:
+        return False
+    if type(a) is list:
+        return all(map(json_equal, a, b))
+    if type(a) is dict:
+        return all(json_equal(a[key], b[key]) for key in a)
+    return (type(a) is bool) == (type(b) is bool)
+
+
+TrieNode = Any  # a leaf (a dict of up to 64 items), or a branch (a list of 32 nodes)
 
 
 class Trie(Mapping[Any, Any]):
     """An immutable dict. `trie | {key: value}` returns a new one, without copying all of it.
 
-    This is a hash trie. A node is either a leaf (a small dict) or a branch (a list of 32 nodes,
-    indexed by five bits of the key's hash). A write copies only the path to its leaf.
+    This is a hash trie: each level of branches uses five bits of the key's hash, and a write copies
+    only the path to its leaf. Keys compare as JSON: a boolean is stored in a tuple, since a dict
+    would take true and 1 for the same key.
     """
 
     __slots__ = ("root",)
 
-    def __init__(self, root: Any = None) -> None:
+    def __init__(self, root: TrieNode = None) -> None:
         self.root = root or {}
 
-    def leaf(self, key: Any) -> dict[Any, Any]:
-        """Returns the leaf in which this key belongs."""
-        node, bits = self.root, hash(key)
-        while type(node) is list:
-            node, bits = node[bits % 32], bits >> 5
-        return node
-
     def __contains__(self, key: Any) -> bool:
+        key = (key,) if type(key) is bool else key
         return key in self.leaf(key)
 
     def __getitem__(self, key: Any) -> Any:
+        key = (key,) if type(key) is bool else key
         return self.leaf(key)[key]
 
     def __or__(self, changes: Mapping[Any, Any]) -> Trie:
-        top = [self.root]  # a parent for the root, which is replaced like any other node
+        root = self.root
         for key, value in changes.items():
-            parent, slot, shift = top, 0, 0
-            parent[slot] = node = parent[slot].copy()
-            while type(node) is list:
-                parent, slot, shift = node, (hash(key) >> shift) % 32, shift + 5
-                parent[slot] = node = parent[slot].copy()
-            node[key] = value
-            if len(node) > 64 and shift < 64:  # split the leaf, unless the hash has no more bits
-                parent[slot] = branch = [dict[Any, Any]() for _ in range(32)]
-                for k, v in node.items():
-                    branch[(hash(k) >> shift) % 32][k] = v
-        return Trie(top[0])
+            root = trie_insert(root, key, value)
+        return Trie(root)
 
     def __iter__(self) -> Iterator[Any]:
-        """Yields the keys, in an order that differs between processes."""
+        return (key for key, _ in self.pairs())
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+    def pairs(self) -> Iterator[tuple[Any, Any]]:
+        """Yields the keys with their values, in an order that differs between processes."""
         nodes = [self.root]
         while nodes:
             if type(node := nodes.pop()) is list:
                 nodes += node
             else:
-                yield from node
+                yield from ((k[0] if type(k) is tuple else k, v) for k, v in node.items())
 
-    def __len__(self) -> int:
-        return sum(1 for _ in self)
+    def leaf(self, key: Any) -> TrieNode:
+        node, bits = self.root, hash(key)
+        while type(node) is list:
+            node, bits = node[bits % 32], bits >> 5
+        return node
 
+
+def trie_insert(root: TrieNode, key: Any, value: Any, in_place: bool = False) -> TrieNode:
+    """Returns the root of a trie with this item. `in_place` is only for a trie being built."""
+    key = (key,) if type(key) is bool else key
+    top = [root]  # lets the root be replaced like any other node
+    parent, slot, shift = top, 0, 0
+    while True:
+        node = parent[slot] = parent[slot] if in_place else parent[slot].copy()
+        if type(node) is dict:
+            break
+        parent, slot, shift = node, (hash(key) >> shift) % 32, shift + 5
+    node[key] = value
+    if len(node) > 64 and shift < 64:  # split the leaf, unless the hash has no more bits
+        branch = parent[slot] = [dict[Any, Any]() for _ in range(32)]
+        for k, v in node.items():
+            branch[(hash(k) >> shift) % 32][k] = v
+    return top[0]
+
+
+# Validation of requests
 
 FIELDS = {"read": ["key"], "write": ["key", "value"], "cas": ["key", "from", "to"], "txn": ["txn"]}
+CONTAINERS = (list, dict)
+encode_sorted = json.JSONEncoder(separators=(",", ":"), sort_keys=True, check_circular=False).encode
 
 
-def validate(op: Body) -> int:
-    """Returns the size of a client's request in bytes. Raises error 12 if it is malformed."""
-    for field in FIELDS[op["type"]]:
-        if field not in op:
+def parse_request(msg: Message) -> Request:
+    """Returns a client's request without unknown fields. Raises error 12 if it is malformed."""
+    client, body = msg["src"], msg["body"]
+    op = {"type": body["type"], "msg_id": body.get("msg_id")}
+    for field in FIELDS[body["type"]]:
+        if field not in body:
             raise RPCError.malformed_request(f"the field '{field}' is missing")
-    size = len(marshal.dumps(op))
-    # Each level takes at least five bytes, so a short request cannot be too deep.
-    if size > MAX_SIZE or (size > 5 * MAX_NESTING and is_deeper_than(op, MAX_NESTING)):
-        text = f"it takes over {MAX_SIZE:,} bytes, or has lists nested over {MAX_NESTING} deep"
+        op[field] = body[field]
+        if field == "txn" or type(op[field]) in CONTAINERS:
+            check_structure(field, op[field])
+    if op["type"] == "read":  # the most common request is neither logged nor cached
+        size, digest = len(f"{client}{op['key']}"), ""
+    else:
+        text = encode_sorted([client, op])
+        size, digest = len(text), blake2b(text.encode(), digest_size=12).hexdigest()
+    if size > MAX_REQUEST_SIZE:
+        text = f"the request has {size:,} bytes; the limit is {MAX_REQUEST_SIZE:,}"
         raise RPCError.malformed_request(text)
-    for key in txn_keys(op["txn"]) if op["type"] == "txn" else [op["key"]]:
-        if isinstance(key, (list, dict)):
-            raise RPCError.malformed_request(f"a key must be a string or a number: {key!r:.100}")
-    return size
+    return Request(client, op, size, digest)
 
 
-def txn_keys(txn: Any) -> Iterator[Any]:
-    """Yields the keys of a transaction. Raises error 12 if it is malformed."""
-    if not isinstance(txn, list):
-        raise RPCError.malformed_request(f"txn must be a list, not {txn!r:.100}")
-    for micro_op in txn:
+def check_structure(field: str, value: Any) -> None:
+    """Raises error 12 unless a field of a request may hold this list or object."""
+    if field == "key":
+        raise RPCError.malformed_request(f"a key must be a string or a number: {value!r:.100}")
+    if field == "txn" and not (type(value) is list and len(value) <= MAX_TXN_LENGTH):
+        text = f"txn must be a list of at most {MAX_TXN_LENGTH:,} operations, not {value!r:.100}"
+        raise RPCError.malformed_request(text)
+    if is_nested_deeper(value, MAX_NESTING):
+        raise RPCError.malformed_request(f"'{field}' is nested over {MAX_NESTING} levels deep")
+    for micro_op in value if field == "txn" else ():
         match micro_op:
-            case ["r" | "w" | "append", key, _]:
-                yield key
+            case ["r" | "w" | "append", key, _] if type(key) not in CONTAINERS:
+                pass
             case _:
-                text = f'expected ["r", "w" or "append", key, value], not {micro_op!r:.100}'
-                raise RPCError.malformed_request(text)
+                text = 'expected ["r", "w" or "append", a string or a number, a value]'
+                raise RPCError.malformed_request(f"{text}, not {micro_op!r:.100}")
 
 
-def is_deeper_than(value: Any, levels: int) -> bool:
-    """Whether the lists and objects in a value are nested deeper than so many levels."""
-    parts = value.values() if value.__class__ is dict else value
-    inner = [part for part in parts if part.__class__ is dict or part.__class__ is list]
-    return bool(inner) and (levels == 0 or any(is_deeper_than(part, levels - 1) for part in inner))
+def is_nested_deeper(value: Any, levels: int) -> bool:
+    """Whether a list or an object has more levels than this."""
+    parts = value.values() if type(value) is dict else value
+    containers = (part for part in parts if type(part) in CONTAINERS)
+    return levels == 0 or any(is_nested_deeper(part, levels - 1) for part in containers)
+
+
+def configure_gc() -> None:
+    """Avoids full collections, which would stall a large store. Its data has no cycles."""
+    gc.set_threshold(20_000, 1, 1_000_000)
 
 
 def main() -> None:
@@ -860,12 +1523,12 @@ def main() -> None:
     add("--unreplicated", action="store_true", help="run the tutorial's first chapter: no Raft")
     add("--data-dir", help="folder for the node's files; default: $MAELSTROM_DATA_DIR, if set")
     add("--in-memory", action="store_true", help="write no files, even if a folder is given")
+    add("--lease-reads", action="store_true", help="faster reads, which trust the clocks")
     parser.set_defaults(data_dir=os.environ.get("MAELSTROM_DATA_DIR") or None)
     args = parser.parse_args()
-    # The log and the Map are many long-lived objects without cycles, so collect garbage rarely.
-    gc.set_threshold(50_000, 20, 100)
+    configure_gc()
     storage = None if args.in_memory or args.data_dir is None else Storage(args.data_dir)
-    server = Server() if args.unreplicated else Raft(None, storage)
+    server = Server() if args.unreplicated else Raft(None, storage, args.lease_reads)
     server.node.main()
 
 

@@ -18,14 +18,18 @@ import select
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
 from statistics import median, quantiles
 from typing import Any, NamedTuple
 
+import test_raft
+
+import raft
 from raft import Map
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -172,11 +176,57 @@ def map_write_us(state: Map, keys: int) -> float:
 
 
 def measure_large_store(keys: int) -> None:
-    """Prints what a large Map costs."""
+    """Prints what a large Map costs: for a write, and while it is saved and sent as a snapshot."""
     for size in (10, keys):
-        state = Map({f"key-{number}": number for number in range(size)})
+        state = Map({f"key-{number}": f"value-{number}" for number in range(size)})
         few, any_key = map_write_us(state, 10), map_write_us(state, size)  # in cache, and not
         print(f"{size:,} keys: a write takes {few:.1f} us to ten keys, {any_key:.1f} us to any key")
+    del state
+    with tempfile.TemporaryDirectory() as folder:
+        measure_snapshots(keys, Path(folder))
+
+
+def measure_snapshots(keys: int, folder: Path) -> None:
+    """Lets two nodes save a snapshot while the third is cut off, and then send it to that one.
+
+    The nodes run in this process. Their clock advances by the real duration of each turn, so a
+    long turn delays heartbeats as it would in a real cluster.
+    """
+    raft.configure_gc()
+    raft.LOG_KEPT = 100_000  # so that a few hundred writes trigger a snapshot
+    cluster, durations = test_raft.Cluster(3, folder), list[float]()
+    cluster.advance(1)
+    for server in cluster.rafts.values():
+        server.state_machine = Map({f"key-{number}": f"value-{number}" for number in range(keys)})
+    del server
+    gc.collect()
+
+    def timed(turn: Callable[..., None], *args: Any) -> None:
+        start = time.perf_counter()
+        turn(*args)
+        durations.append(time.perf_counter() - start)
+        cluster.time += durations[-1]
+
+    def run_until(activity: str, condition: Callable[[], object]) -> None:
+        start, term = cluster.time, cluster.rafts["n0"].term
+        durations.clear()
+        while not condition():
+            cluster.request("n0", test_raft.write(1))
+            cluster.advance(0.01, delivering=False)
+            for _ in range(len(cluster.mail)):
+                cluster.step()
+            cluster.inbox.clear()
+        elections = cluster.rafts["n0"].term - term
+        longest = f"longest turn {max(durations) * 1e3:.0f} ms"
+        print(f"{activity}: {cluster.time - start:.1f} s, {longest}, {elections} elections")
+
+    for node in cluster.nodes.values():
+        vars(node)["_turn"] = partial(timed, node._turn)
+    cluster.cut("n2")
+    run_until("saving a snapshot", lambda: cluster.rafts["n0"].log.base > 10)
+    cluster.cuts.clear()
+    last_index = cluster.rafts["n0"].log.last_index
+    run_until("sending it", lambda: cluster.rafts["n2"].last_applied >= last_index)
 
 
 def check_out(revision: str, folder: Path) -> Path:

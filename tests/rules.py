@@ -101,7 +101,7 @@ def rule(
 group("Elections")
 
 
-@rule("5.2", "self.voted_for in (None, src) and theirs", "theirs", ONE_LEADER, elected=False,
+@rule("5.2", "self.voted_for in (None, src) and ", "", ONE_LEADER, elected=False,
       plain=('and self.voted_for in (None, body["candidate_id"])', ""))  # fmt: skip
 def a_server_votes_once_in_a_term() -> str:
     """Each server will vote for at most one candidate in a given term, on a first-come-first-served
@@ -120,7 +120,7 @@ def a_server_votes_once_in_a_term() -> str:
     )
 
 
-@rule("5.2", "len(self.node.node_ids) // 2 + 1", "len(self.node.node_ids) // 2", ONE_LEADER,
+@rule("5.2", "return node_count // 2 + 1", "return node_count // 2", ONE_LEADER,
       elected=False, plain=("return count // 2 + 1", "return count // 2"))  # fmt: skip
 def a_leader_has_the_votes_of_a_majority() -> str:
     """A candidate wins an election if it receives votes from a majority of the servers in the full
@@ -141,7 +141,7 @@ def a_leader_has_the_votes_of_a_majority() -> str:
     )
 
 
-@rule("5.2", " and (pre or term == self.term)", "", ONE_LEADER, elected=False,
+@rule("5.2", '"candidate" and body["term"] == self.term', '"candidate"', ONE_LEADER, elected=False,
       plain=('"candidate" or self.term != term', '"candidate"'))  # fmt: skip
 def votes_of_an_earlier_campaign_do_not_count() -> str:
     """A candidate wins an election if it receives votes from a majority of the servers in the full
@@ -161,7 +161,7 @@ def votes_of_an_earlier_campaign_do_not_count() -> str:
     )
 
 
-@rule("5.1", 'self.become_follower("there is a later term")', "pass", ONE_LEADER,
+@rule("5.1", 'self.become_follower("saw a later term")', "pass", ONE_LEADER,
       plain=("self.become_follower()  # even if it was the leader", ""))  # fmt: skip
 def a_leader_steps_down_in_a_later_term() -> str:
     """If a candidate or leader discovers that its term is out of date, it immediately reverts to
@@ -181,7 +181,8 @@ def a_leader_steps_down_in_a_later_term() -> str:
 group("The log")
 
 
-@rule("5.3", "(self.last_applied + 1, self.commit_index)", "(self.last_applied + 1)", SAME_ENTRIES,
+@rule("5.3", "self.last_applied < self.commit_index", "self.last_applied < self.log.last_index",
+      SAME_ENTRIES,
       plain=("self.last_applied < self.commit_index", "self.last_applied < self.last_log_index"),
       size=5)  # fmt: skip
 def only_committed_entries_are_applied() -> str:
@@ -199,7 +200,7 @@ def only_committed_entries_are_applied() -> str:
     return "cut n1 n3 n4 n5, cut n2 n3 n4 n5, write n1, elect n3, read n3"
 
 
-@rule("5.1", "if term < self.term:", "if False:", SAME_ENTRIES,
+@rule("5.1", 'if body["term"] < self.term:', "if False:", SAME_ENTRIES,
       plain=('if body["term"] < self.term:', "if False:"))  # fmt: skip
 def messages_of_an_earlier_term_are_refused() -> str:
     """If a server receives a request with a stale term number, it rejects the request.
@@ -218,8 +219,8 @@ def messages_of_an_earlier_term_are_refused() -> str:
     )
 
 
-@rule("5.3", "or self.log.has(prev_log_index, prev_log_term)",
-      "or prev_log_index <= self.log.last_index", SAME_ENTRIES,
+@rule("5.3", 'or self.log.has(prev_index, body["prev_log_term"])',
+      "or prev_index <= self.log.last_index", SAME_ENTRIES,
       plain=(' or self.log[previous]["term"] != body["prev_log_term"]', ""))  # fmt: skip
 def the_entry_before_the_new_ones_must_match() -> str:
     """If the follower does not find an entry in its log with the same index and term, then it
@@ -261,8 +262,9 @@ def an_old_message_removes_no_later_entries() -> str:
     )
 
 
-@rule("figure 2", "min(leader_commit, match_index)", "min(leader_commit, self.log.last_index)",
-      SAME_ENTRIES, small_messages=True)  # fmt: skip
+@rule("figure 2", 'min(body["leader_commit"], match_index)',
+      'min(body["leader_commit"], self.log.last_index)', SAME_ENTRIES,
+      small_messages=True)  # fmt: skip
 def a_follower_commits_only_entries_that_match() -> str:
     """If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry).
 
@@ -287,7 +289,7 @@ def a_follower_commits_only_entries_that_match() -> str:
 group("Safety")
 
 
-@rule("5.4.1", "ours = (last_log_term, last_log_index)", "ours = (math.inf, 0)", SAME_ENTRIES,
+@rule("5.4.1", "theirs >= self.voting_position()", "True", SAME_ENTRIES,
       plain=("and theirs >= ours", ""))  # fmt: skip
 def votes_go_to_a_log_that_is_up_to_date() -> str:
     """The voter denies its vote if its own log is more up-to-date than that of the candidate.
@@ -303,8 +305,8 @@ def votes_go_to_a_log_that_is_up_to_date() -> str:
     return "cut n3, write n1, heal, cut n1, elect n3, read n3"
 
 
-@rule("5.4.1", "(last_log_term, last_log_index), (self.log.last_term, self.log.last_index)",
-      "last_log_index, self.log.last_index", SAME_ENTRIES,
+@rule("5.4.1", "theirs >= self.voting_position()", "theirs[1] >= self.log.last_index",
+      SAME_ENTRIES,
       plain=("and theirs >= ours", "and theirs[1] >= ours[1]"))  # fmt: skip
 def a_later_last_term_wins_over_a_longer_log() -> str:
     """If the logs have last entries with different terms, then the log with the later term is more
@@ -352,7 +354,7 @@ def entries_of_earlier_terms_are_not_committed_by_counting() -> str:
 group("Restarts")
 
 
-@rule("figure 2", "save((self.term, self.voted_for,", "save((self.term, None,", ONE_LEADER,
+@rule("figure 2", "saved.term, saved.voted_for", "saved.term, None", ONE_LEADER,
       elected=False)  # fmt: skip
 def the_vote_is_stored() -> str:
     """Persistent state on all servers: (...) votedFor, candidateId that received vote in current
@@ -372,7 +374,7 @@ def the_vote_is_stored() -> str:
     )
 
 
-@rule("figure 2", "save((self.term,", "save((0,", ONE_LEADER)
+@rule("figure 2", "saved.term, saved.voted_for", "0, saved.voted_for", ONE_LEADER)
 def the_term_is_stored() -> str:
     """Persistent state on all servers: (...) currentTerm, latest term server has seen (...).
 
@@ -388,9 +390,8 @@ def the_term_is_stored() -> str:
     return "cut n1, kill n2 n3, start n2 n3, elect n2, write n2, heal, cut n1 n2, beat n1, read n1"
 
 
-@rule("figure 2", "self.storage.save((self.term, self.voted_for, self.timeout), self.log)",
-      "hard_state = self.term, self.voted_for, self.timeout; "
-      "self.node.after(TICK, lambda: self.storage.save(hard_state, self.log))",
+@rule("figure 2", "self.storage.save(self.hard_state(), self.log)",
+      "self.node.after(TICK, lambda: self.storage.save(self.hard_state(), self.log))",
       SAME_ENTRIES)  # fmt: skip
 def the_state_is_stored_before_messages_leave() -> str:
     """Persistent state on all servers: (Updated on stable storage before responding to RPCs)
@@ -408,15 +409,15 @@ def the_state_is_stored_before_messages_leave() -> str:
 group("Clients")
 
 
-@rule("8", "now if now < self.lease_end() else self.confirmed_at()", "now", LINEARIZABLE)
+@rule("8", "read.round <= confirmed_round and ", "", LINEARIZABLE)
 def a_leader_asks_a_majority_before_it_answers_a_read() -> str:
     """(...) a leader must check whether it has been deposed before processing a read-only request.
 
     An old leader does not know that it is deposed, and its reads miss new writes.
 
     n1 leads term 1, and loses the links to the others. They elect n2 for term 2, and n2 commits
-    x=1. Now a client asks n1 for x. Without the rule, n1 answers from its old state. (While a
-    leader has a lease, it need not ask: see the last group of rules. Here the lease has ended.)
+    x=1. Now a client asks n1 for x. Without the rule, n1 answers from its old state. (With
+    --lease-reads, a leader sometimes need not ask: see the last group of rules.)
 
     n1 asks the others whether it still leads. Nobody answers, so the read waits. When the links
     work again, n1 passes it on to n2.
@@ -424,7 +425,7 @@ def a_leader_asks_a_majority_before_it_answers_a_read() -> str:
     return "cut n1, elect n2, write n2, read n1"
 
 
-@rule("8", " and self.log[self.commit_index].term == self.term", "", LINEARIZABLE)
+@rule("8", "max(self.commit_index, leadership.first_index)", "self.commit_index", LINEARIZABLE)
 def reads_wait_for_the_first_entry_of_the_term() -> str:
     """(...) a leader must have the latest information on which entries are committed. (...) Raft
     handles this by having each leader commit a blank no-op entry into the log at the start of its
@@ -443,31 +444,28 @@ def reads_wait_for_the_first_entry_of_the_term() -> str:
     return "cut n1 n3, write n1, kill n1, read n2, wait_for_leader, deliver"
 
 
-@rule("8", 'if op and op["msg_id"] > self.sessions.get(client, -math.inf):', "if op:",
-      LINEARIZABLE, "read x=1, but x was 2")  # fmt: skip
+@rule("8", "self.add(request.digest, res, size, index)", "pass", LINEARIZABLE,
+      "read x=1, but x was 2")  # fmt: skip
 def an_operation_takes_effect_once() -> str:
     """If it receives a command whose serial number has already been executed, it responds
     immediately without re-executing the request.
 
-    A write that is done again, by a new leader, undoes a later write.
+    A retried write is applied again, and undoes a later write.
 
-    A request or its answer can be lost, and the sender cannot tell which. So it must send again,
-    and a write can be in the log twice. In the paper, the client sends again. Here servers do: they
-    do not check which of the requests that they passed on are done, and repeat all recent ones for
-    each new leader. n2 passes x=1 on to n1, which writes it. Then another client writes x=2, and n1
-    crashes. n2 becomes leader, and puts x=1 in the log again. Without the rule, that changes x
-    back.
+    A request or its reply can be lost, and the client cannot tell which. So it must retry. Here a
+    client writes x=1, and another one then writes x=2. The first client retries. Without the rule,
+    that changes x back.
 
-    The servers remember the number of each client's last request. So the second x=1 is in the log,
-    but has no effect.
+    The servers cache the replies to recent requests. So the retry gets the original reply, and has
+    no effect.
     """
-    return "write n2, write n1, kill n1, wait_for_leader, read n2"
+    return "write n1, write n1, retry n1, read n1"
 
 
 group("Snapshots")
 
 
-@rule("7", "[*self.sessions.items()]", "[]", LINEARIZABLE, "read x=1, but x was 2")
+@rule("7", "list(sessions.replies.items())", "[]", LINEARIZABLE, "read x=1, but x was 2")
 def a_snapshot_also_tells_which_requests_are_done() -> str:
     """In snapshotting, the entire current system state is written to a snapshot (...).
 
@@ -475,18 +473,20 @@ def a_snapshot_also_tells_which_requests_are_done() -> str:
 
     A server learns which requests are done by applying their entries. Here n2 is cut off while x=1
     and then x=2 are written. It gets a snapshot, and never applies these entries. n1 crashes, and
-    n2 becomes leader. n3 had passed x=1 on to n1, and repeats that request for the new leader (see
-    the page before). Without the rule, n2 takes it for a new one, and changes x back.
+    n2 becomes leader. Now the first client retries x=1 (see the previous page). Without the rule,
+    n2 takes it for a new request, and changes x back.
 
-    The snapshot also has the number of each client's last request. So n2 knows that x=1 is done.
-    The second x=1 is in the log, but has no effect.
+    The snapshot also has the cached replies. So n2 knows that x=1 is done, and the retry has no
+    effect.
     """
     return (
-        "cut n2, write n3, write n1, compact n1, heal, wait 0.2, kill n1, wait_for_leader, read n2"
+        "cut n2, write n1, write n1, compact n1, heal, wait 0.2, kill n1, wait_for_leader, "
+        "retry n2, read n2"
     )
 
 
-@rule("7", "if last_index > self.commit_index:", "if True:", SAME_ENTRIES, "read x=1, but x was 2")
+@rule("7", 'if body["last_index"] > self.commit_index:', "if True:", SAME_ENTRIES,
+      "read x=1, but x was 2")  # fmt: skip
 def an_old_snapshot_is_ignored() -> str:
     """If instead the follower receives a snapshot that describes a prefix of its log (due to
     retransmission or by mistake), then log entries covered by the snapshot are deleted but entries
@@ -513,8 +513,8 @@ def an_old_snapshot_is_ignored() -> str:
 group("Pre-votes, leases, and the errors of Maelstrom")
 
 
-@rule("thesis 9.6", ' and pre == (self.role == "pre-candidate")', "", ONE_LEADER, elected=False,
-      pre_votes=True)  # fmt: skip
+@rule("thesis 9.6", 'campaign = self.role == "pre-candidate"', "campaign = True", ONE_LEADER,
+      elected=False, pre_votes=True)  # fmt: skip
 def granted_pre_votes_are_no_votes() -> str:
     """In the Pre-Vote algorithm, a candidate only increments its term if it first learns from a
     majority of the cluster that they would be willing to grant the candidate their votes (...).
@@ -535,7 +535,7 @@ def granted_pre_votes_are_no_votes() -> str:
     )
 
 
-@rule("6", "max(self.promised_until, self.lease_end())", "self.lease_end()", LINEARIZABLE,
+@rule("6", "max(self.sticky_until, self.lease_end())", "self.lease_end()", LINEARIZABLE,
       has_clock=True)  # fmt: skip
 def a_follower_keeps_its_promise() -> str:
     """If a server receives a RequestVote RPC within the minimum election timeout of hearing from a
@@ -573,7 +573,7 @@ def a_lease_is_shorter_than_a_promise() -> str:
     return "cut n1, wait_for_leader, write n2, read n1"
 
 
-@rule("thesis 6.4.1", "max(follower.acked_sent_at, sent)", "self.node.now()", LINEARIZABLE,
+@rule("thesis 6.4.1", "max(follower.acked_sent_at, sent_at)", "self.node.now()", LINEARIZABLE,
       has_clock=True)  # fmt: skip
 def a_lease_counts_from_when_the_message_was_sent() -> str:
     """(...) extend its lease to [the time at which it sent its heartbeats] + election timeout /
@@ -613,7 +613,8 @@ def a_candidate_keeps_its_promise() -> str:
     return "cut n1 n3, wait 0.25, cut n1, wait_for_leader, write n2, read n1"
 
 
-@rule("thesis 6.4.1", "self.promised_until = self.node.now() + self.timeout", "pass", LINEARIZABLE,
+@rule("thesis 6.4.1", "self.node.now() + self.timeout if self.term else -math.inf", "-math.inf",
+      LINEARIZABLE,
       has_clock=True)  # fmt: skip
 def a_restarted_server_keeps_its_promise() -> str:
     """(...) the leader would assume that no other server will become leader for about an election
@@ -634,9 +635,8 @@ def a_restarted_server_keeps_its_promise() -> str:
     )
 
 
-@rule("Maelstrom's protocol", "in self.new_requests[:old]:",
-      "in self.new_requests[:old] + self.forwarded_requests["
-      ": bisect_left(self.forwarded_requests, before)]:",
+@rule("Maelstrom's protocol", "self.forwarded_requests.popleft()",
+      "self.reply(self.forwarded_requests.popleft()[1], RPCError(11, '').to_json())",
       LINEARIZABLE, "read x=1, but its write had failed")  # fmt: skip
 def a_request_that_was_passed_on_has_not_failed() -> str:
     """A definite error means that the requested operation definitely did not (and never will)
@@ -651,4 +651,4 @@ def a_request_that_was_passed_on_has_not_failed() -> str:
 
     n2 does not know whether x=1 will be written. So it does not tell the client that it will not.
     """
-    return "delay forwarded, write n2, wait 1, arrive, read n1"
+    return "delay forward, write n2, wait 1, arrive, read n1"

@@ -12,6 +12,7 @@ the run goes on. `RaftScene` does the same with raft.py, and has more directions
 from __future__ import annotations
 
 import sys
+from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -315,13 +316,13 @@ class Scene(World):
         is_old = "entries" in body and all(
             shown(entry)[0] != body["term"] for entry in body["entries"]
         )
-        if body["type"] in self.late and not (is_old or body.get("pre") or self.lost(message)):
+        if body["type"] in self.late and not (is_old or body.get("pre_vote") or self.lost(message)):
             self.waiting.append(self.mail.pop())
             self._tell_late(message, "did not arrive yet")
         if dest in self.asking:
             self._check_answer(src, dest, body)
         elif body.get("vote_granted", body.get("granted")) is False and (
-            self.pre_votes or not body.get("pre")
+            self.pre_votes or not body.get("pre_vote")
         ):
             why = refusal(self.rafts[src], self.rafts[dest], self.time)
             self.tell(f"refused to vote for {dest}: {why}", src)
@@ -427,18 +428,39 @@ class RaftScene(Scene):
         pre_votes: bool = False, has_clock: bool = False,
     ) -> None:  # fmt: skip
         self.folder, self.pre_votes, self.has_clock = folder, pre_votes, has_clock
+        self.first_write: tuple[str, Body] = "", {}  # its client and its request
         super().__init__(module, size, elected)
 
     def make(self, node_id: str, node: InProcessNode) -> Any:
         node.random = turns(self.ids.index(node_id) / len(self.ids))
-        return self.module.Raft(node, self.module.Storage(str(self.folder)))
+        storage = self.module.Storage(str(self.folder))
+        server = self.module.Raft(node, storage, lease_reads=self.has_clock)
+        node.on_init(lambda: setattr(server, "recovery", None))  # these nodes never lose their disk
+        return server
 
     def deliver(self) -> None:
         World.deliver(self)  # a leader sends new entries at once
 
     def start(self, *node_ids: str) -> None:
-        with patch.object(self.module.Raft, "become_pre_candidate"):  # not in this turn
+        with patch.object(self.module.Raft, "advance_recovery"):
             super().start(*node_ids)
+
+    def _ask(self, node_id: str, body: Body, client: str) -> None:
+        if not self.first_write[0]:
+            self.first_write = client, {**body, "msg_id": self._msg_id + 1}
+        super()._ask(node_id, body, client)
+
+    def request(self, node_id: str, body: Body, client: str = "c1") -> int:
+        if self.late and body["type"] == "write":
+            self.time += raft.BATCH_INTERVAL * raft.MIN_TIMEOUT  # so that the entry is sent at once
+        return super().request(node_id, body, client)
+
+    def retry(self, node_id: str) -> None:
+        """The first client has missed its reply, and sends its request again, to this node."""
+        client, body = self.first_write
+        self.tell(f"asked {node_id} again to write x={body['value']}", "The first client")
+        self.request(node_id, body, client)
+        self.deliver()
 
     def kill(self, *node_ids: str) -> None:
         """Kills these nodes, until they are started again."""
@@ -461,8 +483,11 @@ class RaftScene(Scene):
 
     def compact(self, node_id: str) -> None:
         """Lets this node replace all applied entries by a snapshot."""
-        with patch.object(self.module, "LOG_KEPT", 0):
-            self.nodes[node_id]._turn(self.rafts[node_id].compact)
+        server = self.rafts[node_id]
+        server.storage.snapshot_size = 0
+        with patch.multiple(self.module, LOG_KEPT=0, MAX_LOG_KEPT=0):
+            self.nodes[node_id]._turn(server.save_snapshot, server.storage)
+            self.nodes[node_id]._turn(server.compact_log)
 
     def campaign(self, node_id: str) -> None:
         """Lets this node ask for votes in the next term; first for pre-votes if they are told.
@@ -470,10 +495,10 @@ class RaftScene(Scene):
         If times do not matter, all promises to leaders have ended.
         """
         if not self.has_clock:
-            promises = (other.promised_until for other in self.rafts.values())
+            promises = (other.sticky_until for other in self.rafts.values())
             self.time = max(self.time + 0.1, *promises)
         server = self.rafts[node_id]
-        server.leader = None
+        server.leader = server.leadership = None
         action = server.become_pre_candidate if self.pre_votes else server.become_candidate
         self.nodes[node_id]._turn(action)
         self.deliver()
@@ -493,20 +518,20 @@ class RaftScene(Scene):
     def settle(self) -> None:
         """Waits. The leader gets open requests again, but not answered ones: no step tells them."""
         for server in self.rafts.values():
-            open_requests = [r for r in server.forwarded_requests if r.client in self.asking]
-            server.forwarded_requests = open_requests
+            forwarded = server.forwarded_requests
+            server.forwarded_requests = deque(r for r in forwarded if r[1].client in self.asking)
         self.wait()
 
     def _view(self, node_id: str) -> View:
         view, server = super()._view(node_id), self.rafts[node_id]
         if self.has_clock:
-            view = view._replace(times=(server.lease_end(), server.promised_until))
+            view = view._replace(times=(server.lease_end(), server.sticky_until))
         is_hidden = view.role == "pre-candidate" and not self.pre_votes
         return view._replace(role="follower") if is_hidden else view
 
     def step(self) -> None:
         message = self.mail[0]
-        if self.pre_votes and message["body"].get("pre") and message["body"].get("granted"):
+        if self.pre_votes and message["body"].get("pre_vote") and message["body"].get("granted"):
             self.tell(f"told {message['dest']} that it would vote for it", message["src"])
         super().step()
 
@@ -514,8 +539,8 @@ class RaftScene(Scene):
         src, dest, body = message["src"], message["dest"], message["body"]
         if body["type"] == "install_snapshot" and name_of(message) in map(name_of, self.waiting):
             self.tell("sent its snapshot again", src)
-        if body["type"] == "forwarded":
-            for client, op, _ in body["requests"]:
+        if body["type"] == "forward":
+            for client, op, *_ in body["requests"]:
                 if client not in self.asking and "value" in op:
                     self.tell(f"sent x={op['value']} again, to {dest}", src)
                 elif "value" in op:
@@ -525,7 +550,7 @@ class RaftScene(Scene):
 
 def turns(place: float) -> Any:
     """Numbers that are not random: of two nodes that hear no leader, the first campaigns first."""
-    return SimpleNamespace(random=lambda: 1 - place, uniform=lambda a, b: a + (b - a) * place)
+    return SimpleNamespace(uniform=lambda a, b: a + (b - a) * place, getrandbits=lambda bits: 7)
 
 
 def changed(module: ModuleType, old: str, new: str) -> ModuleType:

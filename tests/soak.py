@@ -1,7 +1,7 @@
 """`make soak SEEDS=10000`: simulates many seeds, on all cores.
 
 Each failure is printed with the command that repeats it. Exit status: 0 if all seeds passed, 1 if
-a seed failed, 130 after Ctrl-C.
+a seed failed, or if no node of raft.py installed a snapshot or recovered; 130 after Ctrl-C.
 
 A seed selects a *shape*: options of a run that expose one kind of bug. Completely random options
 rarely produce the order of events that a bug needs, so in most shapes faults hit one part of the
@@ -69,13 +69,24 @@ SHAPES = {
     "crashes": """--node-count 1|2|3|3|5 --rate 50|200 --time-limit 10 --latency 0|1|10|50
         --nemesis kill,partition?,loss?,duplicate?,pause?,clock? --nemesis-interval 0.3|0.7|2
         --kill-targets one|all|one,minority,majority,all --loss 0.01|0.2 --duplicate 0.01|0.2""",
+    # Nodes restart with damaged files or none, and recover while other faults strike.
+    "corruption": """--node-count 3|3|4|5|7 --rate 50|100 --time-limit 15 --latency 0|1|10|50
+        --nemesis corrupt,kill?,partition?,loss?,duplicate?,pause?,clock?
+        --nemesis-interval 0.2|0.5|1 --loss 0.01|0.2 --duplicate 0.01|0.2""",
 }
 ALWAYS = """--simulate --strict -w lin-kv|lin-kv|txn-list-append|txn-rw-register --concurrency 2n
     --key-count 2|5|10 --max-txn-length 1|4|8 --max-writes-per-key 16|100 --independent-delivery?
     --latency-dist constant|uniform|exponential --uneven?
     --partition-kinds one|majority|one,majority?,majorities-ring?,one-way?,one-link?"""
-# Constants of raft.py. Without small ones, short runs would need no snapshot.
-SMALL = "--constants MESSAGE_SIZE=1?,LOG_KEPT=0?|MESSAGE_SIZE=10000?,LOG_KEPT=20000?"
+# Constants of raft.py. With its own, a short run would send no snapshot and evict no session.
+SMALL = "--constants " + "|".join([
+    "MESSAGE_SIZE=1?,LOG_KEPT=0?,CHUNK_SIZE=300?,SESSION_WINDOW=3000?",
+    "MESSAGE_SIZE=10000?,LOG_KEPT=20000?,CHUNK_SIZE=5000?,SESSION_WINDOW=30000?",
+])  # fmt: skip
+# A lease is safe only if clocks run at about the same speed.
+READS = "--max-clock-rate 10", "--max-clock-rate 10", "-- --lease-reads"
+# Lines in the logs of raft.py. A soak that has none of one kind has not tested that code.
+COVERAGE = {"snapshots installed": "installed a snapshot", "recoveries": "recovered from its peers"}
 
 
 def shape(seed: int) -> str:
@@ -83,12 +94,17 @@ def shape(seed: int) -> str:
     return [*SHAPES][seed % len(SHAPES)]
 
 
+def is_raft_py(binary: str) -> bool:
+    """Whether a program is raft.py or a variant of it, and so has its options and constants."""
+    return Path(binary).is_file() and b"--lease-reads" in Path(binary).read_bytes()
+
+
 def words(seed: int, binary: str) -> list[str]:
     """Returns the arguments of `./maelstrom test` that run this seed."""
-    rng, path = seeded_rng(seed, "shape"), Path(binary)
-    has_constants = path.is_file() and "\nLOG_SIZE = " in path.read_text(errors="replace")
+    rng = seeded_rng(seed, "shape")
+    extras = f"{SMALL} {rng.choice(READS)}" if is_raft_py(binary) else ""
     argv = ["--bin", binary, "--seed", str(seed)]
-    for word in f"{ALWAYS} {SMALL if has_constants else ''} {SHAPES[shape(seed)]}".split():
+    for word in f"{ALWAYS} {SHAPES[shape(seed)]} {extras}".split():
         parts = rng.choice(word.split("|")).split(",")
         chosen = [part for part in parts if part[-1] != "?" or rng.random() < 0.5]
         if chosen or not word.startswith("--"):
@@ -104,6 +120,7 @@ class Outcome(NamedTuple):
     served: int = 0  # operations that were ok or rejected
     kind: str = ""  # kind of failure; "" if the seed passed
     why: str = ""  # description of the failure, perhaps of several lines
+    coverage: dict[str, int] = {}  # noqa: RUF012 (never changed); counts by the keys of COVERAGE
 
 
 def simulate(options: Options) -> Outcome:
@@ -114,6 +131,8 @@ def simulate(options: Options) -> Outcome:
         run = Record(options, folder)
         Runner(run).run()
         complaints = [*failures_in_logs(folder)]
+        logs = "".join(log.read_text(errors="replace") for log in folder.glob("node-logs/*"))
+    coverage = {name: logs.count(line) for name, line in COVERAGE.items()}
     verdict = judge_run(run)
     types = [op.type for op in clients(run.history)]
     kind = why = ""
@@ -126,7 +145,7 @@ def simulate(options: Options) -> Outcome:
     elif complaints:
         kind, why = "traceback", f"a traceback: {complaints[0]}"
     served = sum(outcome(op) in ("ok", "rejected") for op in clients(run.history))
-    return Outcome(options.seed, types.count("invoke"), served, kind, why)
+    return Outcome(options.seed, types.count("invoke"), served, kind, why, coverage)
 
 
 def run_seed(binary: str, seed: int) -> Outcome:
@@ -170,6 +189,7 @@ def main(argv: list[str]) -> int:
     given = p.parse_args(argv)
     command_line.parse(words(given.first, given.bin))  # exits if the binary does not exist
     console, failed = Console(), Counter[str]()  # failed seeds by kind of failure
+    coverage = Counter(dict.fromkeys(COVERAGE, 0))
     ran = operations = served = stopped = 0
     start = shown = time.monotonic()
 
@@ -193,6 +213,7 @@ def main(argv: list[str]) -> int:
                 result = background.pipe.recv()
                 ran, operations = ran + 1, operations + result.operations
                 served += result.served
+                coverage.update(result.coverage)
                 if result.kind:
                     failed[result.kind] += 1
                     command = shlex.join(["./maelstrom", "test", *words(result.seed, given.bin)])
@@ -214,9 +235,14 @@ def main(argv: list[str]) -> int:
         console.print(f"{seeds:>6} failed: {kind}", RED)
     if ran and not failed:
         console.print("No seed failed.")
+    is_covered = True
+    if is_raft_py(given.bin):
+        console.print(", ".join(f"{total:,} {name}" for name, total in coverage.items()))
+        if not (is_covered := all(coverage.values())):
+            console.print("The soak fails, because a count is 0. Try more seeds.", RED)
     console.flush()
     console.close()
-    return stopped or bool(failed)
+    return stopped or int(bool(failed) or not is_covered)
 
 
 if __name__ == "__main__":

@@ -11,7 +11,8 @@ SNAPSHOT = 0, "snapshot"  # stands for an entry that a snapshot has replaced
 MESSAGES = {
     "request_vote": "request for votes", "request_vote_res": "vote",
     "append_entries_res": "answer to a heartbeat", "install_snapshot": "snapshot",
-    "forwarded": "message with the client's request",
+    "install_snapshot_res": "reply to a snapshot",
+    "forward": "message with the client's request",
 }  # fmt: skip
 
 
@@ -41,7 +42,10 @@ class View(NamedTuple):
 
 def shown(entry: Any) -> tuple[int, str]:
     """The term of an entry, and what it does: in raft.py, a no-op begins a term."""
-    term, op = (entry["term"], entry["request"]["body"]) if isinstance(entry, dict) else entry[::2]
+    if isinstance(entry, dict):
+        term, op = entry["term"], entry["request"]["body"]
+    else:
+        term, op = entry[0], entry[1][1] if entry[1] else {}
     if "value" not in op:
         return term, "read" if op else "no-op"
     return term, f"{'x' if op['key'] == 1 else 'y'}={op['value']}"
@@ -97,7 +101,7 @@ def changes(name: str, old: View, new: View) -> Iterator[str]:
 
 def refusal(voter: Any, candidate: Any, now: float) -> str:
     """Says why a server refuses its vote."""
-    if now < getattr(voter, "promised_until", now):
+    if now < getattr(voter, "sticky_until", now):
         return "it has promised to vote for nobody"
     if candidate.term < voter.term:
         return f"term {candidate.term} is over"
@@ -111,5 +115,5 @@ def name_of(message: Message) -> str:
     src, body = message["src"], message["body"]
     if "entries" in body:
         return f"{src}'s message with {names([*map(shown, body['entries'])])}"
-    term = f" of term {body['term']}" if "term" in body else ""
+    term = f" of term {body['term']}" if body["type"] != "forward" else ""
     return f"{src}'s {MESSAGES[body['type']]}{term}"

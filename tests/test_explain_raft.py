@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from simulated import simulate
-from terminal import ROOT
+from terminal import ROOT, runnable
 from workbench.explain.judgement import judge_run
 from workbench.explain.raft import broken_rules, progress, traffic
 from workbench.explain.raft.traffic import AppendEntries
@@ -204,6 +204,25 @@ def test_the_messages_and_entries_of_our_own_rafts_are_read(program: str, tmp_pa
     appends = [message for message in traffic.read(run) if isinstance(message, AppendEntries)]
     assert any(append.body["entries"] for append in appends)
     assert all(len(append.terms) == 1 + len(append.body["entries"]) for append in appends)
+
+
+@pytest.mark.parametrize(
+    ("rule", "mutant"),
+    [
+        ("", ""),
+        ("return values[-majority(len(values))]", "return values[-1]"),
+        ("if len(self.votes) >= self.majority:", "if self.votes:"),
+    ],
+)
+def test_the_invariants_are_checked_for_raft_py_under_all_faults(
+    rule: str, mutant: str, tmp_path: Path
+) -> None:
+    program = runnable(tmp_path / "raft.py", (ROOT / "raft.py").read_text().replace(rule, mutant))
+    words = "-w lin-kv --node-count 3 --time-limit 20 --rate 20 --latency 5 --constants LOG_KEPT=0"
+    run = simulate(tmp_path, program, f"{words} --nemesis corrupt,partition --nemesis-interval 1")
+    types = {message.envelope.type for message in traffic.read(run)}
+    assert types >= {"probe", "forward", "append_entries_res", "request_vote_res"}
+    assert any(finding.is_safety for finding in broken_rules(run)) == bool(mutant)
 
 
 def test_a_strict_test_does_not_pass_if_the_rules_have_a_bug(

@@ -42,7 +42,7 @@ def test_a_run_needs_no_packages(tmp_path: Path) -> None:
 
 
 def test_a_soak_needs_no_packages(tmp_path: Path) -> None:
-    assert "No seed failed." in make(tmp_path, "soak", "SEEDS=1", "ARGS=--workers 1")
+    assert "No seed failed." in make(tmp_path, "soak", "SEEDS=1", "ARGS=--workers 1 --first 7")
     assert not (tmp_path / ".venv").exists()
 
 

@@ -170,7 +170,7 @@ def test_a_line_that_is_no_message_is_logged_and_the_others_are_handled() -> Non
     good, other = line(type="x", msg_id=7), line(type="x", msg_id=8)
     bad = {
         b"{": "Expecting", b"[1]": "object", b'{"src":"c1"}': "body", b"1e999": "range",
-        b'"a': "Unterminated", b"1,2": "Extra data", good + b"," + other: "Extra data",
+        b'"a': "Unterminated", b"1,2": "one object", good + b"," + other: "one object",
     }  # fmt: skip
     for text, why in bad.items():
         node.log_lines.clear()

@@ -14,9 +14,19 @@ import pytest
 from simulated import ECHO, ends, findings, problems, simulate
 from terminal import ROOT
 from workbench.clock import SECOND
+from workbench.explain.judgement import judge_run
 from workbench.files.edn import Keyword
 from workbench.files.history import Op
-from workbench.run.nemesis import FAULTS, HEALED, KILL_TARGETS, Nemesis, grudge, target_size
+from workbench.run.nemesis import (
+    CORRUPTIONS,
+    FAULTS,
+    HEALED,
+    KILL_TARGETS,
+    Nemesis,
+    damage,
+    grudge,
+    target_size,
+)
 from workbench.run.record import Record
 
 SIDES = {  # nodes on the smaller side, of 1 to 9 nodes
@@ -158,3 +168,40 @@ def test_a_late_answer_of_a_paused_node_is_no_fault(tmp_path: Path) -> None:
     words = "-w g-set --node-count 3 --time-limit 30 --rate 10 --nemesis pause"
     run = simulate(tmp_path, ROOT / "tests" / "nodes" / "g_set.py", words)
     assert "was paused, and answered" in " ".join(findings(run)) and not problems(run)
+
+
+def corruptions(run: Record) -> list[Op]:
+    return [op for op in run.history if op.f == "start-corrupt" and isinstance(op.value, dict)]
+
+
+def test_corruption_takes_the_state_of_a_minority_that_then_recovers(tmp_path: Path) -> None:
+    words = "-w lin-kv --node-count 5 --time-limit 30 --rate 30 --nemesis corrupt,kill,partition"
+    run = simulate(tmp_path, ROOT / "raft.py", f"{words} --nemesis-interval 0.5 --strict")
+    assert judge_run(run).valid
+    assert {len(op.value) for op in corruptions(run)} == {1, 2}
+    logs = "".join(path.read_text() for path in run.folder.glob("node-logs/*"))
+    assert "is damaged" in logs and "recovered from its peers" in logs
+    assert "too few nodes" not in logs
+
+
+@pytest.mark.parametrize(
+    ("nodes", "serving", "is_struck"), [(3, 3, True), (3, 2, False), (2, 2, False)]
+)
+def test_corruption_waits_until_all_of_at_least_three_nodes_serve(
+    nodes: int, serving: int, is_struck: bool, tmp_path: Path
+) -> None:
+    program = ECHO.replace("    node.reply", f"    node.node_id < 'n{serving}' and node.reply")
+    words = f"-w echo --node-count {nodes} --time-limit 20 --nemesis corrupt"
+    assert bool(corruptions(simulate(tmp_path, program, words))) == is_struck
+
+
+@pytest.mark.parametrize("kind", CORRUPTIONS)
+def test_each_kind_of_corruption_changes_the_files(kind: str, tmp_path: Path) -> None:
+    damage(tmp_path, kind, random.Random(1))  # a node may have no files
+    path = tmp_path / "state"
+    path.write_bytes(bytes(100))
+    damage(tmp_path, kind, random.Random(1))
+    if kind == "flip-bit":
+        assert int.from_bytes(path.read_bytes(), "big").bit_count() == 1
+    else:
+        assert len(path.read_bytes()) < 100 if kind == "truncate" else not path.exists()

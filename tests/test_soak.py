@@ -14,7 +14,7 @@ import pytest
 from distributed import LocalCluster
 from terminal import ENVIRONMENT, ROOT, maelstrom, runnable
 
-MAJORITY = "len(self.node.node_ids) // 2 + 1"
+MAJORITY = "node_count // 2 + 1"
 
 
 def soak(folder: Path, *words: object) -> subprocess.Popen[str]:
@@ -30,7 +30,7 @@ def mutant(tmp_path: Path) -> Path:
     """A raft.py with a majority that is one short."""
     text = (ROOT / "raft.py").read_text()
     assert text.count(MAJORITY) == 1
-    mutant = text.replace(MAJORITY, "max(1, len(self.node.node_ids) // 2)")
+    mutant = text.replace(MAJORITY, "max(1, node_count // 2)")
     return runnable(tmp_path / "mutant.py", mutant)
 
 
@@ -51,11 +51,18 @@ def test_dask_workers_run_the_seeds_even_if_one_of_them_is_killed(
     with LocalCluster(  # type: ignore[no-untyped-call]
         n_workers=2, threads_per_worker=1, dashboard_address=None
     ) as cluster:
-        words = "--bin", ROOT / "raft.py", "--seeds", 4, "--dask", cluster.scheduler_address
-        begun = soak(tmp_path, *words)
+        words = "--bin", ROOT / "raft.py", "--first", 4, "--seeds", 4
+        begun = soak(tmp_path, *words, "--dask", cluster.scheduler_address)
         os.kill(next(iter(cluster.workers.values())).pid, signal.SIGKILL)
         out, _ = begun.communicate()
     assert begun.returncode == 0 and "4 of 4 seeds" in out, out
+
+
+def test_a_soak_without_snapshots_or_recoveries_fails(tmp_path: Path) -> None:
+    text = (ROOT / "raft.py").read_text().replace("installed a snapshot", "")
+    process = soak(tmp_path, "--bin", runnable(tmp_path / "silent.py", text), "--seeds", 1)
+    out, _ = process.communicate()
+    assert process.returncode == 1 and "No seed failed.\n0 snapshots installed" in out
 
 
 def test_ctrl_c_ends_all_workers(tmp_path: Path, mutant: Path) -> None:

@@ -55,6 +55,7 @@ NO_OP = (
     "is no entry."
 )
 CLOCK = (
+    "This page runs raft.py with --lease-reads. "
     "A leader answers reads alone until its lease ends. A promise is to vote for nobody. An "
     "election timeout is 0.3 s here."
 )

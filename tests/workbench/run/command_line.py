@@ -47,6 +47,8 @@ def parse(argv: Sequence[str]) -> Options:
     per_node = WORKLOADS[args.workload].threads_per_node
     if not args.concurrency and per_node > 1:
         notes.append(f"no --concurrency: {args.workload} takes {per_node}n, {concurrency} clients")
+    if "corrupt" in args.nemesis and node_count < 3:
+        notes.append("--nemesis corrupt has no effect: it strikes a minority of 3 or more nodes")
     if misplaced := _misplaced_options(argv[split + 1 :]):
         notes.append(f"options of the test belong before --; the nodes get {', '.join(misplaced)}")
     overrides = {

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import Any, Protocol
 
 from ..clock import now, until
@@ -23,8 +24,10 @@ PARTITION_KINDS = (*JEPSEN_KINDS, "one-way", "one-link")
 MAX_PERFECT_RING_NODES = 5  # Jepsen builds a stochastic ring for a larger cluster
 KILL_TARGETS = ("one", "minority", "majority", "all")
 HEALED = Keyword("network-healed")
-# Largest error of a clock's rate. A lease stays safe if two clocks differ by twice as much.
-MAX_CLOCK_DRIFT = 0.04
+CORRUPTIONS = ("flip-bit", "truncate", "delete")
+MAX_RECOVERY_SECONDS = 5.0  # a corruption is skipped if the nodes do not all serve within this time
+CATCH_UP_SECONDS = 1.0  # from then until the corruption
+POLL_SECONDS = 0.05
 
 
 class Nodes(Protocol):
@@ -35,6 +38,7 @@ class Nodes(Protocol):
 
     async def kill(self, node_id: str) -> object: ...
     async def restart(self, node_id: str) -> object: ...
+    def data_dir(self, node_id: str) -> Path: ...
     def pause(self, node_id: str) -> object: ...
     def resume(self, node_id: str) -> object: ...
     def set_rate(self, node_id: str, rate: float) -> object: ...
@@ -54,6 +58,11 @@ class Nemesis:
     kinds: Sequence[str]  # the kinds of partition to draw from
     targets: Sequence[str]  # the kill targets to draw from
     chances: Mapping[str, float]  # probability per message, for "loss" and "duplicate"
+    max_clock_rate: float = 1.0
+    served_at: dict[str, float] = field(default_factory=dict)  # by node: start of its last ok op
+    down: set[str] = field(default_factory=set)  # nodes that `corrupt` has killed
+    running: set[str] = field(default_factory=set)  # faults between their first and last step
+    is_calming: bool = False  # whether faults must wait, so that the nodes can recover
     active: dict[str, str] = field(default_factory=dict)  # the label of each active fault
     clients_done: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -63,7 +72,8 @@ class Nemesis:
         The time between two steps is 0 to 2 intervals. As in jepsen.generator/stagger, the first
         step has no delay. As in Jepsen, the last fault lasts until the clients have stopped.
         """
-        while now() < end:
+        while await self._wait_for_turn(name, end):
+            self.running.add(name)
             async with FAULTS[name](self):
                 moment = now() + self.random.uniform(0, 2 * self.interval)
                 if moment < end:
@@ -71,8 +81,38 @@ class Nemesis:
                 else:
                     await self.clients_done.wait()
             del self.active[name]
+            self.running.remove(name)
             moment = now() + self.random.uniform(0, 2 * self.interval)
             await until(min(moment, end))
+
+    async def _wait_for_turn(self, name: str, end: float) -> bool:
+        """Waits until a fault may start. Returns False if `end` comes first."""
+        if name != "corrupt":
+            await _wait_until(lambda: not self.is_calming, end)
+            return now() < end
+        while now() < end and len(self.cluster.node_ids) > 2:  # otherwise no node can be spared
+            if await self._let_nodes_recover(end):
+                return True
+            await until(min(now() + self.interval, end))
+        return False
+
+    async def _let_nodes_recover(self, end: float) -> bool:
+        """Holds off all faults until every node has served a client, and a little longer.
+
+        No protocol survives the loss of a majority's state, so a corruption must not strike while
+        the victims of the last one are still recovering. Returns False if some node did not serve.
+        """
+        self.is_calming = True
+        await _wait_until(lambda: not self.running, end)
+        start, nodes = now(), self.cluster.node_ids
+
+        def all_serve() -> bool:
+            return all(self.served_at.get(node, -1) >= start for node in nodes)
+
+        await _wait_until(all_serve, min(start + MAX_RECOVERY_SECONDS, end))
+        await until(min(now() + CATCH_UP_SECONDS, end))
+        self.is_calming = False
+        return all_serve() and now() < end
 
     @property
     def summary(self) -> str:
@@ -98,6 +138,11 @@ class Nemesis:
         """
         self.record_op(f"stop-{name}", None)
         self.record_op(f"stop-{name}", result)
+
+
+async def _wait_until(condition: Callable[[], bool], deadline: float) -> None:
+    while not condition() and now() < deadline:
+        await asyncio.sleep(POLL_SECONDS)
 
 
 @asynccontextmanager
@@ -132,13 +177,49 @@ async def kill(nemesis: Nemesis) -> AsyncIterator[None]:
     """Kills random nodes, and restarts them. A random kill target decides how many."""
     cluster, target = nemesis.cluster, nemesis.random.choice([*nemesis.targets])
     count = target_size(target, len(cluster.node_ids))
-    victims = sorted(nemesis.random.sample(cluster.node_ids, count))
+    victims = sorted({*nemesis.random.sample(cluster.node_ids, count)} - nemesis.down)
     await asyncio.gather(*map(cluster.kill, victims))
     result = dict.fromkeys(victims, Keyword("killed"))
     nemesis.begin("kill", " ".join([target, *victims]), Keyword(target), result)
     yield
     nemesis.end("kill", dict.fromkeys(victims, Keyword("started")))
     await asyncio.gather(*map(cluster.restart, victims))
+
+
+@asynccontextmanager
+async def corrupt(nemesis: Nemesis) -> AsyncIterator[None]:
+    """Kills a minority of the nodes, damages their files, and restarts them."""
+    cluster, rng = nemesis.cluster, nemesis.random
+    count = rng.randint(1, (len(cluster.node_ids) - 1) // 2)
+    victims, kind = sorted(rng.sample(cluster.node_ids, count)), rng.choice(CORRUPTIONS)
+    nemesis.down.update(victims)
+    await asyncio.gather(*map(cluster.kill, victims))
+    for node_id in victims:
+        damage(cluster.data_dir(node_id), kind, rng)
+    result = dict.fromkeys(victims, Keyword("killed"))
+    nemesis.begin("corrupt", " ".join([kind, *victims]), Keyword(kind), result)
+    yield
+    nemesis.end("corrupt", dict.fromkeys(victims, Keyword("started")))
+    await asyncio.gather(*map(cluster.restart, victims))
+    nemesis.down.clear()
+
+
+def damage(folder: Path, kind: str, rng: random.Random) -> None:
+    """Flips a bit in one of a folder's files, truncates one, or deletes them all."""
+    files = sorted(path for path in folder.rglob("*") if path.is_file())
+    if kind == "delete":
+        for path in files:
+            path.unlink()
+    elif files := [path for path in files if path.stat().st_size]:
+        # Subfolders come second, because a node may have moved earlier damage there.
+        path = rng.choice([path for path in files if path.parent == folder] or files)
+        data = bytearray(path.read_bytes())
+        position = int(rng.random() * len(data))
+        if kind == "truncate":
+            del data[position:]
+        else:
+            data[position] ^= 1 << rng.randrange(8)
+        path.write_bytes(data)
 
 
 @asynccontextmanager
@@ -158,10 +239,10 @@ async def pause(nemesis: Nemesis) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def clock(nemesis: Nemesis) -> AsyncIterator[None]:
-    """Makes every clock too fast or too slow, often by the most that leases tolerate."""
+    """Makes every clock too fast or too slow, often by the largest factor allowed."""
     cluster, rng = nemesis.cluster, nemesis.random
     rates = {
-        node_id: 1 + MAX_CLOCK_DRIFT * rng.choice([-1, 1, round(rng.uniform(-1, 1), 2)])
+        node_id: round(nemesis.max_clock_rate ** rng.choice([-1, 1, rng.uniform(-1, 1)]), 3)
         for node_id in cluster.node_ids
     }
     for node_id, rate in rates.items():
@@ -180,6 +261,7 @@ FAULTS: Mapping[str, Callable[[Nemesis], AbstractAsyncContextManager[None]]] = {
     "pause": pause,
     "clock": clock,
     "kill": kill,
+    "corrupt": corrupt,
 }
 SIMULATION_FAULTS = ("clock",)
 

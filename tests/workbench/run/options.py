@@ -41,6 +41,7 @@ LENIENT_HELP = (
     "that a write was lost"
 )
 DATA_DIR_VARIABLE = "MAELSTROM_DATA_DIR"
+KILLING_FAULTS = {"kill", "corrupt"}
 MAX_PRINTED_OPS = 20  # a run with more operations prints them only with --verbose
 
 
@@ -94,7 +95,7 @@ class Options(Settings):
         help="average time between two steps of the nemesis; default: %(default)s")
     data_dirs: bool = option(action="store_true",
         help=f"* give each node a folder in ${DATA_DIR_VARIABLE}, new for the run and kept across "
-        "restarts; implied by --nemesis kill")
+        "restarts; implied by --nemesis kill and corrupt")
     loss: float = option(type=probability, default=0.03, metavar="P",
         help="* probability that --nemesis loss drops a message between nodes; default: "
         "%(default)s")
@@ -159,6 +160,9 @@ class Options(Settings):
         type=partial(names, KILL_TARGETS), default=KILL_TARGETS, metavar="TARGETS",
         help=f"* number of nodes to kill at a time; comma-separated: {', '.join(KILL_TARGETS)}; "
         "default: all four")
+    max_clock_rate: float = option(type=partial(amount, least=1, most=100), default=1.04,
+        metavar="FACTOR", help="* --nemesis clock makes clocks up to this many times faster or "
+        "slower; default: %(default)s, which leases tolerate")
     independent_delivery: bool = option(action="store_true",
         help="* deliver messages independently, so that they overtake each other more often; the "
         "real Maelstrom delivers one message at a time to each node")
@@ -185,7 +189,7 @@ class Options(Settings):
     @property
     def has_data_dirs(self) -> bool:
         """Whether each node gets a folder for state that must survive a kill."""
-        return self.data_dirs or "kill" in self.nemesis
+        return self.data_dirs or not KILLING_FAULTS.isdisjoint(self.nemesis)
 
     def node_of(self, process: int) -> str:
         """Returns the node that a process talks to."""
@@ -257,7 +261,7 @@ def words(options: Options) -> list[str]:
     path = os.path.relpath(options.bin)
     values = {**vars(options), "bin": options.bin if path.startswith("..") else path}
     del values["node_count" if len(options.nodes) == options.node_count else "nodes"]
-    values["data_dirs"] = options.data_dirs and "kill" not in options.nemesis
+    values["data_dirs"] = options.data_dirs and KILLING_FAULTS.isdisjoint(options.nemesis)
     argv = []
     for action in parser()._actions:
         value = values.get(action.dest)

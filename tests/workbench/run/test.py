@@ -109,6 +109,7 @@ class Runner:
             partial(self._record_event, "nemesis", "info"),
             options.nemesis_interval, options.partition_kinds,
             options.kill_targets, {"loss": options.loss, "duplicate": options.duplicate},
+            options.max_clock_rate,
         )  # fmt: skip
         try:
             await self.tasks.run(self._test())
@@ -242,7 +243,7 @@ class Runner:
     ) -> Op:
         """Performs an operation, and records its invocation and completion. Returns the latter."""
         process, client = worker.process, self._client_of(worker)
-        self._record_event(process, "invoke", f, value, extras=extras)
+        invocation = self._record_event(process, "invoke", f, value, extras=extras)
         try:
             result = await getattr(self.workload, f)(client, value)
         except (NoReply, Refused, Malformed, Crashed) as error:
@@ -258,6 +259,7 @@ class Runner:
                     self._close_reasons[worker.thread] = why
         else:
             op = self._record_event(process, "ok", f, result, extras=extras)
+            self.nemesis.served_at[client.node_id] = invocation.time / SECOND
         self._busy.discard(worker.thread)
         self._op_ended.set()
         return op

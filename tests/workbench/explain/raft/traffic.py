@@ -16,16 +16,17 @@ COMMON_FIELDS = {"type", "msg_id", "in_reply_to", "term"}
 FORMS = {
     "request_vote": (
         {"candidate_id", "last_log_index", "last_log_term"},
-        {"last_log_index", "last_log_term", "pre", "sent"},
+        {"last_log_index", "last_log_term", "pre_vote", "echo", "cluster"},
     ),
-    "request_vote_res": ({"vote_granted"}, {"granted", "pre", "sent"}),
+    "request_vote_res": ({"vote_granted"}, {"granted", "pre_vote", "echo", "cluster"}),
     "append_entries": (
         {"leader_id", "prev_log_index", "prev_log_term", "entries", "leader_commit"},
-        {"prev_log_index", "prev_log_term", "entries", "leader_commit", "sent", "timeout",
-         "backlog"},
+        {"prev_log_index", "prev_log_term", "entries", "leader_commit", "echo", "timeout",
+         "backlog", "cluster"},
     ),
     "append_entries_res": ({"success"},),  # and any others, such as match_index
 }  # fmt: skip
+RAFT_PY_TYPES = {"forward", "probe", "probe_res"}  # they have a term, but no vote and no entry
 UNKNOWN_INDEX = -math.inf
 
 
@@ -179,8 +180,10 @@ def _parse(envelope: Sent) -> Message:
     body = envelope.content
     if envelope.type in FORMS:
         _verify(envelope, body)
-        if not body.get("pre"):
+        if not body.get("pre_vote"):
             return CLASSES[envelope.type](envelope, body, body["term"])
+    elif envelope.type in RAFT_PY_TYPES and "cluster" in body:
+        pass
     elif any("term" in name.lower() for name in body) and "snapshot" not in envelope.type:
         raise Foreign(f"the tutorial has no message {envelope.type}")
     return Message(envelope, body)
@@ -204,8 +207,8 @@ def _verify(envelope: Sent, body: Body) -> None:
 
 
 def _term_of(entry: Any) -> Any:
-    """Returns the term of an entry: its field, or the first of the four elements in raft.py."""
-    if isinstance(entry, list) and [*map(type, entry)] == [int, str, dict, int]:
+    """Returns the term of an entry: its field, or the first of [term, request] in raft.py."""
+    if isinstance(entry, list) and [*map(type, entry)] in ([int, list], [int, type(None)]):
         return entry[0]
     return entry.get("term") if isinstance(entry, dict) else None
 

@@ -54,7 +54,7 @@ class Cluster:
         self.starting: set[str] = set()  # nodes that have not answered their init yet
         self.nodes: dict[str, Process | SimulatedNode] = {}
         self._options, self._advice, self._tasks = options, advice, tasks
-        self._console, self._on_timeout = console, on_timeout
+        self._console, self._on_timeout, self._folder = console, on_timeout, folder
         # Simulated nodes are not processes, and need no guard.
         self._guard = None if options.simulate else guard()
         args = [word.replace("{run}", str(folder)) for word in options.args]
@@ -64,7 +64,7 @@ class Cluster:
             log = NodeLog(folder / "node-logs", node_id, 6 if options.simulate else 3)
             on_stdout = partial(self._on_stdout, node_id)
             on_stderr = partial(self._on_stderr, node_id)
-            env = _environment(folder / "data" / node_id if options.has_data_dirs else None)
+            env = _environment(self.data_dir(node_id) if options.has_data_dirs else None)
             node: Process | SimulatedNode
             if self._guard:
                 node = Process(node_id, command, env, log, self._guard, on_stdout, on_stderr)
@@ -73,6 +73,10 @@ class Cluster:
                     node_id, command, env, log, options, on_stdout, on_stderr, self.nodes
                 )
             self.nodes[node_id] = node
+
+    def data_dir(self, node_id: str) -> Path:
+        """Returns the folder that a node gets in $MAELSTROM_DATA_DIR."""
+        return self._folder / "data" / node_id
 
     async def start(self) -> None:
         """Starts all nodes, the first one a little later than the others."""

@@ -95,7 +95,7 @@ class SimulatedNode:
         self._is_paused = False
         self._steps_left = NEVER  # steps until a kill strikes
         self._died = asyncio.Event()
-        self._second = self._events = 0  # a second of the node's time, and the events in it
+        self._second = self._events = 0  # a second of the run, and the events in it
         self._timer: asyncio.Handle | None = None  # calls _run_timers when the next timer is due
         self._due = NEVER  # when the next timer is due, on the node's clock
 
@@ -230,7 +230,7 @@ class SimulatedNode:
 
     def _count_event(self, complaint: str) -> None:
         """Counts an event of the node. Aborts the run above MAX_EVENTS_PER_SECOND."""
-        second = int(self._clock())
+        second = int(now())
         if second != self._second:
             self._events, self._second = 0, second
         self._events += 1

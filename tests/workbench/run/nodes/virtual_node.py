@@ -65,11 +65,6 @@ class VirtualNode(Node):
         self._turn(self._run_due_timers)
 
     @property
-    def server(self) -> Any:
-        """The program's object whose method handles append_entries; None if there is none."""
-        return getattr(self._handlers.get("append_entries"), "__self__", None)
-
-    @property
     def due(self) -> float:
         """Time of its next timer, on its clock; NEVER before its init."""
         return self._next_turn_at() if self._early is None else NEVER

@@ -2,9 +2,7 @@
 
 rules.py has the paper's safety rules, with a scenario that fails without each.
 
-"The paper" is D. Ongaro and J. Ousterhout, In search of an understandable consensus algorithm;
-"thesis" is D. Ongaro's. A `Cluster` has only real nodes. Of a `Single` node the test plays the
-peers, to choose each message that the node gets.
+"Thesis" is Ongaro's dissertation.
 """
 
 from __future__ import annotations
@@ -13,10 +11,9 @@ import json
 import math
 import random
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,125 +21,9 @@ import pytest
 from world import World
 
 from node import Body, Message, Node
-from raft import Entry, Map, Raft, Server, Storage
+from raft import ClusterId, Entry, Map, Raft, Server
 
-READ = {"type": "read", "key": 1}
-
-
-def write(value: Any, key: int = 1) -> Body:
-    return {"type": "write", "key": key, "value": value}
-
-
-def entries(*terms: int) -> list[Entry]:
-    """Entries of these terms that do nothing."""
-    return [Entry(term, "", {}) for term in terms]
-
-
-def terms(raft: Raft) -> list[int]:
-    """The terms of the entries in a node's log."""
-    return [entry.term for entry in raft.log.from_index(raft.log.base + 1)]
-
-
-class Cluster(World):
-    """The nodes n0, n1 and so on, and their clients. At first n0 campaigns.
-
-    `real` are the nodes that run. By default all do.
-    """
-
-    def __init__(
-        self, size: int = 3, folder: Path | None = None, real: Sequence[str] = (), seed: int = 1
-    ) -> None:
-        super().__init__()
-        self.folder, self.seed = folder, seed
-        self.ids = [f"n{number}" for number in range(size)]
-        self.rafts: dict[str, Raft] = {}
-        self.cuts: set[frozenset[str]] = set()  # pairs of nodes that do not hear each other
-        self.lost = lambda message: frozenset((message["src"], message["dest"])) in self.cuts
-        self.start(*(real or self.ids))
-
-    def start(self, *node_ids: str) -> None:
-        """Starts these nodes. Those that run are killed before."""
-        for node_id in node_ids:
-            if node_id in self.rafts and (old := self.rafts[node_id].storage):
-                old.db.close()
-            storage = Storage(str(self.folder)) if self.folder else None
-            self.rafts[node_id] = self.add(node_id, partial(Raft, storage=storage))
-            self.nodes[node_id].random.seed(f"{self.seed} {node_id}")
-        for node_id in node_ids:
-            self.request(node_id, {"type": "init", "node_id": node_id, "node_ids": self.ids})
-
-    def cut(self, node_id: str, *others: str) -> None:
-        """Cuts the links between a node and these others, or all others."""
-        self.cuts |= {frozenset((node_id, other)) for other in others or self.ids}
-
-    def leader(self) -> str:
-        """The leader of the latest term; "" if that has none."""
-        term = max(raft.term for raft in self.rafts.values())
-        leads = [
-            id for id, raft in self.rafts.items() if (raft.role, raft.term) == ("leader", term)
-        ]
-        return leads[0] if leads else ""
-
-    def ask(self, node_id: str, body: Body) -> Body:
-        """Sends a client's request, and lets time pass until the answer comes."""
-        asked = self.request(node_id, body)
-        answer: Body = self.until(lambda: self.answer(asked), seconds=1)
-        return answer
-
-    def values(self) -> list[Any]:
-        """The value of key 1 on each node."""
-        return [raft.state_machine.map.get(1) for raft in self.rafts.values()]
-
-
-class Single(Cluster):
-    """One node, whose peers the test plays."""
-
-    def __init__(self, node_id: str = "n0", size: int = 3, folder: Path | None = None) -> None:
-        super().__init__(size, folder, [node_id])
-        self.node_id = node_id
-
-    @property
-    def raft(self) -> Raft:
-        return self.rafts[self.node_id]
-
-    def hear(self, peer: str, type: str, **fields: Any) -> Body:
-        """Delivers a peer's message. Returns the node's last message to that peer."""
-        usual: dict[str, Body] = {
-            "request_vote": {
-                "pre": False, "last_log_index": 0, "last_log_term": 0,
-            },
-            "request_vote_res": {"pre": False, "granted": True},
-            "append_entries": {
-                "prev_log_index": 0, "prev_log_term": 0, "entries": [], "leader_commit": 0,
-                "timeout": 0.3, "backlog": 0,
-            },
-            "append_entries_res": {
-                "leader_term": self.raft.term, "success": True, "match_index": 0,
-            },
-            "install_snapshot": {"timeout": 0.3},
-        }  # fmt: skip
-        body = {"type": type, "term": self.raft.term, "sent": self.time, **usual[type], **fields}
-        self.nodes[self.node_id].receive({"src": peer, "dest": self.node_id, "body": body})
-        return self.messages_to(peer)[-1]
-
-    def forward(self, peer: str, body: Body) -> int:
-        """Delivers a client's request that came to this peer. Returns its msg_id."""
-        self._msg_id += 1
-        requests = {"type": "forwarded", "requests": [["c1", {"msg_id": self._msg_id, **body}, 99]]}
-        self.nodes[self.node_id].receive({"src": peer, "dest": self.node_id, "body": requests})
-        return self._msg_id
-
-    def messages_to(self, peer: str) -> list[Body]:
-        """The node's messages to this peer."""
-        return [message["body"] for message in self.inbox if message["dest"] == peer]
-
-    def elect(self, *voters: str) -> None:
-        """Lets the node campaign, and gives it the votes of these peers."""
-        self.until(lambda: self.raft.role != "follower")
-        for pre in (True, False):
-            for voter in voters:
-                self.hear(voter, "request_vote_res", pre=pre)
-        assert self.raft.role == "leader"
+from .cluster import READ, Cluster, Single, chunks, entries, request, terms, write
 
 
 def with_logs(term: int, *logs: list[int]) -> Cluster:
@@ -150,8 +31,10 @@ def with_logs(term: int, *logs: list[int]) -> Cluster:
     cluster = Cluster(len(logs))
     cluster.mail.clear()
     for raft, log in zip(cluster.rafts.values(), logs, strict=True):
-        raft.term = term
-        raft.log.append(*entries(*log))
+        raft.advance_term(term)
+        raft.cluster = ClusterId(7)
+        for entry in entries(*log):
+            raft.log.append(entry)
     cluster.rafts["n0"].election_deadline = 0
     return cluster
 
@@ -179,10 +62,9 @@ def test_5_1_requests_of_an_earlier_term_are_rejected() -> None:
     node.hear("n0", "append_entries", term=3)
     reply = node.hear("n2", "append_entries", term=2, entries=entries(2))
     assert (reply["success"], reply["term"], node.raft.log.last_index) == (False, 3, 0)
-    assert reply["leader_term"] == 2  # n2 may lead again, and this is no answer to a later message
     node.advance(0.3)  # n0 is no longer heard
     assert not node.hear("n2", "request_vote", term=2)["granted"]
-    assert not node.hear("n2", "request_vote", term=3, pre=True)["granted"]  # that has begun
+    assert not node.hear("n2", "request_vote", term=3, pre_vote=True)["granted"]  # that has begun
 
 
 # Section 5.2: leader election
@@ -217,7 +99,7 @@ def test_5_2_a_server_that_has_voted_does_not_campaign_for_an_election_timeout()
 
 def test_5_2_a_server_that_refuses_a_candidate_still_has_its_vote() -> None:
     node = Single("n1")
-    node.raft.log.append(*entries(1))
+    node.raft.log.append(Entry(1))
     assert not node.hear("n2", "request_vote", term=2)["granted"]
     assert node.hear("n0", "request_vote", term=2, last_log_index=1, last_log_term=1)["granted"]
 
@@ -231,7 +113,7 @@ def test_5_2_a_candidate_asks_again_as_messages_may_be_lost() -> None:
 def test_5_2_a_candidate_leads_with_the_votes_of_a_majority() -> None:
     node = Single(size=5)
     for peer in ("n1", "n2"):
-        node.hear(peer, "request_vote_res", pre=True)
+        node.hear(peer, "request_vote_res", pre_vote=True)
     assert (node.raft.role, node.raft.term, node.raft.voted_for) == ("candidate", 1, "n0")
     node.hear("n1", "request_vote_res")
     node.hear("n1", "request_vote_res")  # a vote that comes twice counts once
@@ -243,7 +125,7 @@ def test_5_2_a_candidate_leads_with_the_votes_of_a_majority() -> None:
 
 def test_5_2_a_candidate_follows_the_leader_of_its_term() -> None:
     node = Single()
-    node.hear("n1", "request_vote_res", pre=True)
+    node.hear("n1", "request_vote_res", pre_vote=True)
     assert node.raft.role == "candidate"
     node.hear("n2", "append_entries", term=0)
     assert node.raft.role == "candidate"
@@ -253,7 +135,7 @@ def test_5_2_a_candidate_follows_the_leader_of_its_term() -> None:
 
 def test_5_2_a_candidate_that_does_not_win_starts_a_new_election() -> None:
     node = Single()
-    node.hear("n1", "request_vote_res", pre=True)
+    node.hear("n1", "request_vote_res", pre_vote=True)
     node.until(lambda: node.raft.role == "pre-candidate")
     node.elect("n1")
     assert node.raft.term == 2
@@ -262,9 +144,9 @@ def test_5_2_a_candidate_that_does_not_win_starts_a_new_election() -> None:
 def test_5_2_votes_that_come_after_the_election_timeout_do_not_count() -> None:
     """The candidate was suspended. As a leader, it would take that for a slow round trip."""
     node = Single()
-    node.hear("n1", "request_vote_res", pre=True)
+    node.hear("n1", "request_vote_res", pre_vote=True)
     sent, node.time = node.time, node.time + 5  # no timer runs
-    node.hear("n1", "request_vote_res", sent=sent)
+    node.hear("n1", "request_vote_res", sent_at=sent)
     assert (node.raft.role, node.raft.timeout) == ("candidate", 0.3)
 
 
@@ -342,19 +224,20 @@ def test_5_3_a_refusal_tells_up_to_where_the_logs_are_surely_equal() -> None:
 def test_5_3_the_entries_are_sent_again_once_however_many_messages_were_refused() -> None:
     node = Single()
     node.elect("n1")
-    sent = node.time
-    node.advance(0.1)
-    node.hear("n2", "append_entries_res", success=False, sent=sent)
+    first = node.messages_to("n2")[-1]["echo"]
+    node.advance(0.15)
+    second = node.messages_to("n2")[-1]["echo"]
+    node.hear("n2", "append_entries_res", success=False, echo=first)
     node.time += 0.03
     count = len(node.messages_to("n2"))
-    node.hear("n2", "append_entries_res", success=False, sent=sent + 0.05)
+    node.hear("n2", "append_entries_res", success=False, echo=second)
     assert len(node.messages_to("n2")) == count
 
 
 def test_5_3_a_message_ends_with_the_entry_that_reaches_its_size() -> None:
     """Entries that the log has dropped do not count."""
     node, large = Single(), write("x" * 90_000)
-    node.hear("n1", "append_entries", term=1, entries=3 * [Entry(1, "c1", large)])
+    node.hear("n1", "append_entries", term=1, entries=3 * [Entry(1, request(large))])
     node.hear("n2", "append_entries", term=2, entries=entries(2))
     node.elect("n1")
     for _ in range(20):
@@ -400,18 +283,21 @@ def test_5_3_a_follower_far_away_gets_all_entries() -> None:
         node.request("n0", write(value))
         last = node.raft.log.last_index
         node.hear("n1", "append_entries_res", match_index=last)
-        node.hear("n2", "append_entries_res", match_index=max(1, last - 9), sent=node.time - 0.45)
+        node.hear(
+            "n2", "append_entries_res", match_index=max(1, last - 9), sent_at=node.time - 0.45
+        )
         node.advance(0.05)
     node.advance(0.2)
-    sent = [entry[2]["value"] for body in node.messages_to("n2")
-            for entry in body.get("entries", ()) if entry[2]]  # fmt: skip
+    logged = [entry for body in node.messages_to("n2") for entry in body.get("entries", ())]
+    sent = [request[1]["value"] for _, request in logged if request]
     assert {*sent} == {*range(20)} and max(map(sent.count, sent)) == 2
 
 
 def test_5_6_the_election_timeout_follows_a_network_that_becomes_faster() -> None:
     node = Single()
     node.elect("n1")
-    node.raft.timeout = node.raft.round_trip = 4.0
+    assert node.raft.leadership
+    node.raft.timeout = node.raft.leadership.round_trip = 4.0
     for _ in range(60):
         node.hear("n1", "append_entries_res", match_index=1)
         node.advance(node.raft.timeout / 3)
@@ -421,10 +307,11 @@ def test_5_6_the_election_timeout_follows_a_network_that_becomes_faster() -> Non
 def test_5_6_the_election_timeout_is_not_for_the_quickest_follower_but_for_a_majority() -> None:
     node = Single(size=5)
     node.elect("n1", "n2")
-    node.raft.timeout = node.raft.round_trip = 4.0
+    assert node.raft.leadership
+    node.raft.timeout = node.raft.leadership.round_trip = 4.0
     for _ in range(60):
         node.hear("n1", "append_entries_res", match_index=1)
-        node.hear("n2", "append_entries_res", match_index=1, sent=node.time - 1)
+        node.hear("n2", "append_entries_res", match_index=1, sent_at=node.time - 1)
         node.advance(1)
     assert node.raft.role == "leader" and node.raft.timeout == 4
 
@@ -435,7 +322,7 @@ def test_5_3_late_answers_do_not_keep_entries_back() -> None:
     node.elect("n1")
     for _ in range(20):
         node.advance(0.2)
-        node.hear("n1", "append_entries_res", match_index=1, sent=node.time - 0.2)
+        node.hear("n1", "append_entries_res", match_index=1, sent_at=node.time - 0.2)
     for value in range(9):
         node.request("n0", write(value))
     node.advance(0.1)
@@ -467,7 +354,12 @@ def test_5_4_1_only_a_log_that_is_as_up_to_date_gets_a_vote(
     node.hear("n0", "append_entries", term=2, entries=entries(1, 2, 2))
     node.advance(0.3)
     reply = node.hear(
-        "n2", "request_vote", term=4, pre=pre, last_log_index=last_index, last_log_term=last_term
+        "n2",
+        "request_vote",
+        term=4,
+        pre_vote=pre,
+        last_log_index=last_index,
+        last_log_term=last_term,
     )
     assert reply["granted"] == granted
 
@@ -506,15 +398,15 @@ def test_5_5_a_restarted_leader_ignores_messages_to_the_leader(tmp_path: Path) -
 def test_5_6_the_election_timeout_is_longer_than_a_round_trip() -> None:
     node = Single()
     node.advance(0.5)
-    node.hear("n1", "request_vote_res", pre=True, sent=0)
+    node.hear("n1", "request_vote_res", pre_vote=True, sent_at=0)
     assert node.raft.timeout == 1.5
-    node.hear("n1", "request_vote_res", sent=-99, granted=False)
+    node.hear("n1", "request_vote_res", sent_at=-99, granted=False)
     assert node.raft.timeout == 10
 
 
 def test_5_6_a_quick_answer_also_shortens_the_wait_that_has_begun() -> None:
     node = Single()
-    node.hear("n1", "request_vote_res", pre=True, granted=False)
+    node.hear("n1", "request_vote_res", pre_vote=True, granted=False)
     assert node.raft.timeout == 0.3 and node.raft.election_deadline <= 0.6
 
 
@@ -550,7 +442,7 @@ def test_7_a_follower_that_lacks_forgotten_entries_gets_a_snapshot() -> None:
     cluster.cuts.clear()
     cluster.until(lambda: cluster.values() == [19, 19, 19], seconds=1)
     n0, _, n2 = cluster.rafts.values()
-    assert n2.sessions == n0.sessions and n2.log.has(n0.log.last_index, n0.log.last_term)
+    assert n2.sessions.replies == n0.sessions.replies and n2.log.position == n0.log.position
 
 
 @pytest.mark.usefixtures("short_logs")
@@ -567,17 +459,19 @@ def test_7_a_node_restarts_with_its_snapshot_and_the_entries_after_it(tmp_path: 
 
 
 @pytest.mark.usefixtures("short_logs")
-def test_7_a_log_becomes_longer_before_the_next_snapshot_if_the_last_was_large(
-    tmp_path: Path,
-) -> None:
-    """The log grows to 2 * 3.5 kB + the last snapshot's 5 kB, and keeps 3.5 kB: nine entries go."""
-    cluster, bases = Cluster(1, tmp_path), set[int]()
-    cluster.ask("n0", write("x" * 5000))
-    for value in range(30):
-        cluster.advance(0.1)
-        cluster.ask("n0", write(value, key=2))
-        bases.add(cluster.rafts["n0"].log.base)
-    assert bases == {2, 11, 20}
+def test_7_a_large_snapshot_is_saved_less_often_than_a_small_one(tmp_path: Path) -> None:
+    def snapshots_saved(value: str) -> int:
+        cluster, indexes = Cluster(1, tmp_path / str(len(value))), set[int]()
+        cluster.ask("n0", write(value))
+        for number in range(30):
+            cluster.advance(0.1)
+            cluster.ask("n0", write(number, key=2))
+            storage = cluster.rafts["n0"].storage
+            assert storage
+            indexes.add(storage.snapshot_index)
+        return len(indexes)
+
+    assert snapshots_saved("x" * 10_000) < snapshots_saved("x")
 
 
 @pytest.mark.usefixtures("short_logs")
@@ -588,11 +482,10 @@ def test_7_after_a_snapshot_the_leader_sends_only_later_entries() -> None:
         node.request("n0", write(index))
         node.hear("n1", "append_entries_res", match_index=index)
     node.advance(0.1)
-    node.time += 0.1  # a heartbeat is due, but might overtake the snapshot
-    message = node.hear("n2", "append_entries_res", success=False)
-    assert message["type"] == "install_snapshot"
-    node.advance(0.1)
-    assert node.messages_to("n2")[-1]["prev_log_index"] == message["last_index"]
+    chunk = node.hear("n2", "append_entries_res", success=False)
+    assert (chunk["type"], chunk["last_index"]) == ("install_snapshot", 11)
+    message = node.hear("n2", "install_snapshot_res", id=chunk["id"], offset=0, match_index=11)
+    assert message["prev_log_index"] == 11
 
 
 @pytest.mark.usefixtures("short_logs")
@@ -600,14 +493,14 @@ def test_7_a_snapshot_ends_with_the_last_committed_entry() -> None:
     node = Single()
     node.hear("n1", "append_entries", term=1, entries=entries(*10 * [1]), leader_commit=10)
     node.elect("n1")  # with a no-op of term 2, which is not committed
-    node.hear("n2", "append_entries_res", success=False)
-    message = node.messages_to("n2")[-2]
+    message = node.hear("n2", "append_entries_res", success=False)
     assert (message["last_index"], message["last_term"]) == (10, 1)
 
 
 def snapshot(index: int, term: int, value: Any) -> Body:
-    """The fields of a snapshot after this entry, in which key 1 has this value."""
-    return {"last_index": index, "last_term": term, "snapshot": [[[1, value]], []]}
+    """Returns the only chunk of a snapshot after this entry, in which key 1 has this value."""
+    (chunk,) = chunks(index, term, {1: value})
+    return chunk
 
 
 def test_7_a_snapshot_replaces_a_log_that_lacks_its_last_entry(tmp_path: Path) -> None:
@@ -615,9 +508,9 @@ def test_7_a_snapshot_replaces_a_log_that_lacks_its_last_entry(tmp_path: Path) -
     node.hear("n0", "append_entries", term=1, entries=entries(1, 1, 1, 1))
     node.hear("n2", "append_entries", term=3, prev_log_index=2, prev_log_term=2)
     node.hear("n2", "install_snapshot", **snapshot(2, 2, 7))
-    assert (node.raft.log.last_index, node.values()) == (2, [7])
-    node.start("n1")  # the entries behind the snapshot do not come back
-    assert (node.raft.log.last_index, node.raft.log.last_term, node.values()) == (2, 2, [7])
+    assert (node.raft.log.position, node.values()) == ((2, 2), [7])
+    node.start("n1")  # the entries after the snapshot do not come back
+    assert (node.raft.log.position, node.values()) == ((2, 2), [7])
 
 
 def test_7_entries_after_a_snapshot_stay_if_the_log_has_its_last_entry(tmp_path: Path) -> None:
@@ -658,19 +551,11 @@ def test_7_a_message_with_entries_from_before_a_snapshot_does_no_harm() -> None:
     assert (reply["match_index"], node.raft.log.last_index, node.values()) == (4, 4, [7])
 
 
-def test_7_a_snapshot_that_cannot_be_read_changes_nothing() -> None:
-    node = Single("n1")
-    node.hear("n0", "append_entries", term=1, entries=entries(1, 1))
-    message = {**snapshot(9, 1, 7), "snapshot": [[[1, 7]], None]}
-    node.hear("n0", "install_snapshot", **message)
-    assert (node.raft.commit_index, terms(node.raft), node.values()) == (0, [1, 1], [None])
-
-
 def test_7_a_snapshot_counts_even_if_its_leader_was_just_replaced() -> None:
     node = Single("n1")
     node.hear("n2", "append_entries", term=2)
     reply = node.hear("n0", "install_snapshot", term=1, **snapshot(3, 1, 7))
-    assert (reply["success"], reply["match_index"], node.values()) == (False, 3, [7])
+    assert (reply["term"], reply["match_index"], node.values()) == (2, 3, [7])
     assert node.raft.leader == "n2"
 
 
@@ -696,17 +581,17 @@ def test_8_a_request_that_no_leader_got_has_certainly_not_happened() -> None:
     node = Single("n1")
     assert node.ask("n1", write(7))["code"] == 11
     node.hear("n0", "append_entries", term=1)
-    assert "forwarded" not in [body["type"] for body in node.messages_to("n0")]
+    assert "forward" not in [body["type"] for body in node.messages_to("n0")]
 
 
 def test_8_a_request_whose_client_has_given_up_goes_to_no_further_leader() -> None:
     node = Single("n1")
     node.hear("n0", "append_entries", term=1)
     node.request("n1", write(7))
-    assert node.messages_to("n0")[-1]["type"] == "forwarded"
+    assert node.messages_to("n0")[-1]["type"] == "forward"
     node.advance(1)
     node.hear("n2", "append_entries", term=2)
-    assert "forwarded" not in [body["type"] for body in node.messages_to("n2")]
+    assert "forward" not in [body["type"] for body in node.messages_to("n2")]
 
 
 def test_8_an_operation_takes_effect_once() -> None:
@@ -718,7 +603,6 @@ def test_8_an_operation_takes_effect_once() -> None:
     cluster.request("n0", cas)  # a copy that comes late
     cluster.advance(1)
     assert cluster.values() == [1, 1, 1]
-    assert cluster.rafts["n0"].log.last_index == 5
 
 
 def test_8_msg_ids_may_be_negative() -> None:
@@ -751,8 +635,8 @@ def test_8_a_malformed_transaction_is_refused_as_a_whole(txn: Any) -> None:
 
 @pytest.mark.parametrize(("wrong", "why"), [
     ({"type": "write", "key": 1}, "the field 'value' is missing"),
-    (write("x" * 100_000), "it takes over 100,000 bytes"),
-    (write(json.loads(51 * '[{"a":' + "0" + 51 * "}]")), "it takes over 100,000 bytes, or has"),
+    (write("x" * 100_000), "the request has 100,0"),
+    (write(json.loads(51 * '[{"a":' + "0" + 51 * "}]")), "'value' is nested over 100 levels"),
 ], ids=["field", "size", "nesting"])  # fmt: skip
 def test_8_a_request_that_cannot_be_done_is_refused(wrong: Body, why: str) -> None:
     answer = Cluster().ask("n0", wrong)
@@ -811,8 +695,8 @@ def test_a_follower_refuses_requests_while_many_wait_at_its_leader() -> None:
     assert node.call("n1", write(7))["code"] == 11
     node.hear("n0", "append_entries", backlog=2)
     node.request("n1", write(8))
-    forwards = [body for body in node.messages_to("n0") if body["type"] == "forwarded"]
-    assert [op["value"] for body in forwards for _, op, _ in body["requests"]] == [8]
+    forwards = [body for body in node.messages_to("n0") if body["type"] == "forward"]
+    assert [op["value"] for body in forwards for _, op, *_ in body["requests"]] == [8]
 
 
 @pytest.mark.usefixtures("small_backlog")
@@ -839,24 +723,40 @@ def test_6_2_a_leader_that_hears_no_majority_steps_down() -> None:
 
 
 def test_6_4_with_a_lease_a_read_needs_no_messages() -> None:
-    node = Single()
+    node = Single(lease_reads=True)
     node.elect("n1")
     node.hear("n1", "append_entries_res", match_index=1)
-    node.hear("n1", "append_entries_res", sent=-9)  # an older answer, which was overtaken
+    node.hear("n1", "append_entries_res", sent_at=-9)  # an older answer, which was overtaken
     node.advance(0.26)
     assert node.answer(node.request("n0", READ))
 
 
-def test_6_4_without_a_lease_a_read_waits_for_a_majority_that_still_follows() -> None:
-    node = Single()
+@pytest.mark.parametrize("lease_reads", [False, True], ids=["default", "expired lease"])
+def test_6_4_a_read_waits_for_a_majority_to_reply_to_a_later_message(lease_reads: bool) -> None:
+    node = Single(lease_reads=lease_reads)
     node.elect("n1")
     node.hear("n1", "append_entries_res", match_index=1)
-    node.advance(0.28)
-    asked = node.forward("n1", READ), node.request("n0", READ)
-    node.hear("n1", "append_entries_res", match_index=1, sent=0.001)  # sent before the reads came
-    assert not any(map(node.answer, asked))
-    node.hear("n1", "append_entries_res", match_index=1)
-    assert all(map(node.answer, asked))
+    node.time += 0.28 if lease_reads else 0
+    earlier = node.messages_to("n1")[-1]["echo"]
+    msg_id = node.request("n0", READ)
+    node.hear("n1", "append_entries_res", match_index=1, echo=earlier)
+    assert not node.answer(msg_id)
+    later = node.messages_to("n1")[-1]["echo"]  # sent without waiting for a timer
+    node.hear("n1", "append_entries_res", match_index=1, echo=later)
+    assert node.answer(msg_id)
+
+
+@pytest.mark.parametrize(
+    ("size", "term", "is_served"), [(3, 1, True), (3, 0, False), (5, 1, False)]
+)
+def test_6_4_a_forwarder_in_the_same_term_counts_towards_that_majority(
+    size: int, term: int, is_served: bool
+) -> None:
+    node = Single(size=size)
+    node.elect("n1", "n2")
+    for peer in ("n1", "n2"):
+        node.hear(peer, "append_entries_res", match_index=1)
+    assert bool(node.answer(node.forward("n1", READ, term=term))) == is_served
 
 
 def test_6_4_an_answer_to_a_message_of_an_earlier_term_is_no_promise() -> None:
@@ -866,7 +766,7 @@ def test_6_4_an_answer_to_a_message_of_an_earlier_term_is_no_promise() -> None:
     """
     node = Single()
     node.elect("n1")
-    node.hear("n1", "append_entries_res", leader_term=0, success=False, sent=9999)
+    node.hear("n1", "append_entries_res", leader_term=0, success=False, sent_at=9999)
     assert node.raft.lease_end() == -math.inf
 
 
@@ -894,16 +794,15 @@ def test_6_4_a_leader_votes_for_nobody_before_its_lease_ends(pre: bool) -> None:
     node.elect("n1")
     node.hear("n1", "append_entries_res", match_index=1)
     node.advance(0.26)
-    reply = node.hear("n2", "request_vote", term=2, pre=pre, last_log_index=9, last_log_term=1)
+    reply = node.hear("n2", "request_vote", term=2, pre_vote=pre, last_log_index=9, last_log_term=1)
     assert not reply["granted"] and node.raft.role == "leader"
 
 
 def test_6_4_reads_are_quick_even_if_the_votes_came_slowly() -> None:
     cluster = Cluster()
-    cluster.advance(0.9, delivering=False)
     while cluster.rafts["n0"].role != "candidate":
         cluster.step()
-    cluster.advance(2.6, delivering=False)
+    cluster.advance(0.9, delivering=False)
     cluster.deliver()
     assert cluster.leader() == "n0" and cluster.rafts["n0"].timeout > 2
     for _ in range(20):
@@ -935,8 +834,8 @@ def test_9_6_a_node_that_cannot_win_begins_no_term() -> None:
 
 def test_9_6_a_pre_vote_is_no_promise() -> None:
     node = Single("n1")
-    assert node.hear("n2", "request_vote", term=1, pre=True)["granted"]
-    assert node.hear("n0", "request_vote", term=1, pre=True)["granted"]
+    assert node.hear("n2", "request_vote", term=1, pre_vote=True)["granted"]
+    assert node.hear("n0", "request_vote", term=1, pre_vote=True)["granted"]
     assert (node.raft.term, node.raft.voted_for) == (0, None)
 
 

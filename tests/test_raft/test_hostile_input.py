@@ -8,16 +8,15 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-import pytest
-from test_raft import Cluster
-
 from raft import MAX_NESTING
 
+from .cluster import Cluster
+
 KEY = "a key must be a string or a number"
-TXN = r'expected \["r", "w" or "append", key, value\]'
+TXN = r'expected \["r", "w" or "append", a string or a number, a value\]'
 MISSING = "the field '{}' is missing"
 FIELDS = "type must be a string and msg_id an integer"
-DEEP = "lists nested over 100 deep"
+DEEP = "nested over 100 levels deep"
 SERVERS = "only servers may send "
 
 
@@ -36,8 +35,8 @@ REQUESTS = {
     '"type": "txn"': MISSING.format("txn"),
     '"type": "read", "key": [1]': KEY,
     '"type": "write", "key": {"a": 1}, "value": 1': KEY,
-    '"type": "txn", "txn": [["w", [1], 1]]': KEY,
-    '"type": "txn", "txn": 5': "txn must be a list, not 5",
+    '"type": "txn", "txn": [["w", [1], 1]]': TXN,
+    '"type": "txn", "txn": 5': "txn must be a list of at most 1,000 operations, not 5",
     '"type": "txn", "txn": [["r", 1]]': TXN,
     '"type": "txn", "txn": [["fly", 1, 2]]': TXN,
     '"type": "txn", "txn": [["append", "one", 2]]': "its value 1 is not a list",
@@ -50,7 +49,8 @@ REQUESTS = {
     '"type": "append_entries", "term": 99, "entries": []': SERVERS + "append_entries",
     '"type": "request_vote", "term": -1': SERVERS + "request_vote",
     '"type": "install_snapshot", "snapshot": 5': SERVERS + "install_snapshot",
-    '"type": "forwarded", "requests": [[0, "c1", {}]]': SERVERS + "forwarded",
+    '"type": "forward", "requests": [[0, "c1", {}]]': SERVERS + "forward",
+    '"type": "probe", "cluster": [1, true]': SERVERS + "probe",
     f'"type": "write", "key": 1, "value": {json.dumps(nested(MAX_NESTING + 1))}': DEEP,
 }
 NO_REQUESTS = [
@@ -102,17 +102,5 @@ def test_a_value_nested_a_hundred_levels_deep_is_replicated_and_stored(tmp_path:
     assert world.ask("n1", {"type": "write", "key": 1, "value": value}) == {"type": "write_ok"}
     world.advance(1)
     assert world.values() == [value] * 3
-    for node in world.nodes.values():
-        node.server.storage.db.close()
-    again = Cluster(folder=tmp_path)
-    again.count_from(100)
-    assert again.ask("n2", {"type": "read", "key": 1}) == {"type": "read_ok", "value": value}
-
-
-@pytest.mark.parametrize("value", [nested(101), "x" * 100_000], ids=["deep", "large"])
-def test_a_deeper_or_larger_value_is_refused(tmp_path: Path, value: Any) -> None:
-    """A larger one would hold up heartbeats for so long that the leader is replaced."""
-    world = Cluster(folder=tmp_path)
-    answer = world.ask("n1", {"type": "write", "key": 1, "value": value})
-    text = "it takes over 100,000 bytes, or has lists nested over 100 deep"
-    assert answer == {"type": "error", "code": 12, "text": text}
+    world.start(*world.ids)
+    assert world.ask("n2", {"type": "read", "key": 1}) == {"type": "read_ok", "value": value}
