@@ -3,10 +3,11 @@
 
     ./maelstrom test -w lin-kv --bin raft.py --time-limit 10 --node-count 3 --concurrency 2n
 
-The file follows Maelstrom's Raft tutorial: the state machine (`Map`), a single server (`Server`),
-the `Log`, and elections and replication (`Raft`). Everything after that goes beyond the tutorial.
-Section numbers refer to the Raft paper (Ongaro and Ousterhout, "In Search of an Understandable
-Consensus Algorithm"), and "thesis" to Ongaro's dissertation.
+The file grows as Maelstrom's Raft tutorial does: the state machine (`Map`), a single server
+(`Server`), the `Log`, and `Raft` with its elections and replication. You can stop reading there.
+The rest is what a real store needs as well: `Forwarder` and `Sessions` for clients, `Snapshots`,
+`Recovery`, `Storage`, and the details of the Map. Section numbers refer to the Raft paper (Ongaro
+and Ousterhout, "In Search of an Understandable Consensus Algorithm"), "thesis" to Ongaro's.
 
 Guarantees:
 1. No request can take the cluster down. A request or a stored value may have 100 kB of JSON, a
@@ -22,10 +23,12 @@ Guarantees:
    Damaged files are set aside. If a majority lost its state, the cluster refuses to serve.
 7. Snapshots do not stall the node: they are saved and sent in slices.
 
-Some losses cannot be detected: a majority that has no state at all and hears from nobody else (a
-node that never heard from the cluster counts as one); a single-node cluster whose files were all
-deleted or replaced; and a node whose files were all replaced by an older copy, or by a copy without
-log entries. The set of nodes is fixed, and all data must fit in memory.
+Some losses cannot be detected. (a) A majority has no state at all, and hears from nobody else; a
+node that never heard from the cluster counts as one. (b) A single-node cluster had all its files
+deleted or replaced, or a majority had them replaced. (c) A node's files were all replaced by an
+older copy, or by a copy from before a cluster's first commit.
+
+The set of nodes is fixed, and all data must fit in memory.
 """
 
 from __future__ import annotations
@@ -116,7 +119,7 @@ class Request(NamedTuple):
 
     client: str
     op: Body  # with its msg_id
-    size: int  # bytes of JSON
+    size: int  # in bytes
     digest: str  # of the client and the op, so a retry has the same one; "" for a read
     checked_index: int = 0  # no entry up to this index is a copy of it; see `Sessions`
 
@@ -146,7 +149,7 @@ class Log:
     def __init__(self, base: int = 0, term: int = 0) -> None:
         self.base = base  # index of the last discarded entry (section 7)
         self.entries = [Entry(term)]  # entries[0] stands for the entry at `base`
-        self.offsets = [0]  # for each entry, the bytes of memory that the log takes up to it
+        self.byte_counts = [0]  # for each entry, the bytes of memory that the log takes up to it
         self.saved_index = base  # up to this index, storage has the same entries
 
     @property
@@ -172,19 +175,19 @@ class Log:
     def append(self, entry: Entry) -> None:
         self.entries.append(entry)
         size = ENTRY_OVERHEAD + (entry.request.size if entry.request else 0)
-        self.offsets.append(self.offsets[-1] + size)
+        self.byte_counts.append(self.byte_counts[-1] + size)
 
-    def seek(self, index: int, size: int) -> int:
+    def index_at_bytes(self, index: int, size: int) -> int:
         """Returns the index about `size` bytes after `index`, or before it if `size` < 0."""
-        offset = self.offsets[index - self.base] + size
-        return min(self.base + bisect_left(self.offsets, offset), self.last_index)
+        offset = self.byte_counts[index - self.base] + size
+        return min(self.base + bisect_left(self.byte_counts, offset), self.last_index)
 
     def truncate_after(self, index: int) -> None:
-        del self.entries[index - self.base + 1 :], self.offsets[index - self.base + 1 :]
+        del self.entries[index - self.base + 1 :], self.byte_counts[index - self.base + 1 :]
         self.saved_index = min(self.saved_index, index)
 
     def discard_through(self, index: int) -> None:
-        del self.entries[: index - self.base], self.offsets[: index - self.base]
+        del self.entries[: index - self.base], self.byte_counts[: index - self.base]
         self.base, self.saved_index = index, max(self.saved_index, index)
 
 
@@ -196,14 +199,16 @@ FIRST_TIMEOUT = 1.0  # the election timeout until a round trip has been measured
 MIN_TIMEOUT, MAX_TIMEOUT = 0.3, 10.0  # bounds of the election timeout
 REQUEST_TIMEOUT = 0.9  # a node works on a request for this long; its client waits at least 1 s
 
-# Times in election timeouts. The timeout is measured, so it follows the speed of the network.
-ROUND_TRIP = 1 / 3
-HEARTBEAT_INTERVAL = 1 / 3
-BATCH_INTERVAL = 1 / 40  # between two messages to a follower that has not replied to the first
-LEASE = 0.9  # less than 1, because clocks drift
+# Fractions of the election timeout. That is measured, so all these follow the network's speed.
+ROUND_TRIP_FRACTION = 1 / 3
+HEARTBEAT_FRACTION = 1 / 3  # between two messages to an idle follower
+BATCH_FRACTION = 1 / 40  # between two messages to a follower that has not replied to the first
+LEASE_FRACTION = 0.9  # less than 1, because clocks drift
 
 # Sizes in bytes of memory
 ENTRY_OVERHEAD = 1_000  # of a log entry, in addition to its JSON
+REPLY_OVERHEAD = 280  # of a cached reply
+ITEM_OVERHEAD = 100  # of an item in a snapshot
 MESSAGE_SIZE = 1_000_000  # of the entries in one message
 CHUNK_SIZE = 150_000  # of one slice of a snapshot
 LOG_KEPT = 10_000_000  # applied entries that stay in the log, for followers that fall behind
@@ -211,24 +216,45 @@ MAX_LOG_KEPT = 200_000_000  # the same while a follower is catching up
 DISCARD_SIZE = 5_000_000  # entries that one tick discards
 SESSION_WINDOW = 8_000_000  # cached replies; must be the same on all nodes
 
+GARBAGE_PER_TICK = 200  # trie nodes that one tick frees
+
+
+class Echo(NamedTuple):
+    """Identifies a request between nodes. The reply repeats it."""
+
+    nonce: int  # of the sender's incarnation
+    term: int
+    round: int  # see `Leadership`; 0 from other roles
+    sent_at: float  # on the sender's clock
+
 
 @dataclass
 class Progress:
-    """What a leader knows about one follower. Rounds are those of `Leadership`."""
+    """What a leader knows about one follower.
 
-    next_index: int  # the next message starts here, repeating the unacknowledged part of the last
-    unsent_index: int  # the first entry that has not been sent yet
+    The leader does not wait for a reply before it sends more, and it sends each unacknowledged
+    entry twice, so that one lost message delays nothing. After a message with entries 5 to 7,
+    `next_index` is 5 and `unsent_index` is 8. The next message has 5 to 9; then they are 8 and 10.
+    """
+
+    next_index: int  # the next message starts here (figure 2)
+    unsent_index: int  # the first entry that has never been sent
     match_index: int = 0  # up to this index, the follower's log equals the leader's (figure 2)
-    sent_round: int = 0  # of the last message
-    acked_round: int = 0  # of the latest message that the follower has replied to
+    snapshot: OutgoingSnapshot | None = None  # being sent instead of entries
+
+    # The last message that was sent, and the latest one that the follower has replied to
+    sent_round: int = 0
+    sent_at: float = -math.inf
+    acked_round: int = 0
+    acked_sent_at: float = -math.inf
+
     rewound_round: int = 0  # rejections of messages up to this round have been acted on
     reset_round: int = 0  # replies to messages up to this round predate a loss of its state
-    sent_at: float = -math.inf  # when the last message was sent, on the leader's clock
-    acked_sent_at: float = -math.inf  # when the message of `acked_round` was sent
-    snapshot: SnapshotReader | None = None  # being sent instead of entries
 
-    def send_from(self, index: int) -> None:
-        self.next_index = self.unsent_index = index
+    def rewind(self) -> None:
+        """Continues after the last entry that is known to match."""
+        self.next_index = self.unsent_index = self.match_index + 1
+        self.rewound_round = self.sent_round
 
 
 class Read(NamedTuple):
@@ -236,7 +262,7 @@ class Read(NamedTuple):
 
     request: Request
     read_index: int  # it must see the entries up to this index
-    round: int  # a majority must reply to a message of this round, or of a later one
+    round: int  # a majority must have replied to a message of at least this round
 
 
 class Leadership:
@@ -253,14 +279,18 @@ class Leadership:
         self.round_trip = round_trip  # smoothed seconds until a majority has replied
         self.reads: list[Read] = []
 
-    def quorum(self, own: Any, field: Callable[[Progress], Any]) -> Any:
+    def reached_by_majority(self, own: Any, field: Callable[[Progress], Any]) -> Any:
         """Returns the highest value that a majority has reached, counting the leader's own."""
         values = sorted([own, *map(field, self.progress.values())])
         return values[-majority(len(values))]
 
+    def confirmed_round(self) -> float:
+        """Returns the last round in which a majority is known to have followed this leader."""
+        return float(self.reached_by_majority(math.inf, lambda follower: follower.acked_round))
+
     def confirmed_at(self) -> float:
-        """Returns the last time at which a majority is known to have followed this leader."""
-        return float(self.quorum(math.inf, lambda follower: follower.acked_sent_at))
+        """Returns the time of that round."""
+        return float(self.reached_by_majority(math.inf, lambda follower: follower.acked_sent_at))
 
 
 def majority(node_count: int) -> int:
@@ -275,13 +305,14 @@ class Raft(Server):
     is in the logs of a majority. So a later leader needs the vote of a node that has the entry, and
     gets it only if its own log is at least as up-to-date.
 
-    The node works in turns (see node.py). Handlers may send at once, because no message leaves
-    before `end_turn` has saved the state. On a first reading, follow these two paths:
+    The node works in *turns*: it handles the messages that have arrived or the timers that are due,
+    and then calls `end_turn`. Handlers may send at once, because no message leaves before
+    `end_turn` has saved the state. On a first reading, follow these two paths:
 
     - An election: check_election_deadline, become_pre_candidate, request_votes, on_request_vote,
       on_request_vote_res, count_votes, become_candidate, the same again, become_leader.
-    - A write: client_req, forward_new_requests, propose, replicate_log, on_append_entries,
-      on_append_entries_res, advance_commit_index, advance_state_machine.
+    - A write: client_req, propose, send_append_entries, on_append_entries, on_append_entries_res,
+      advance_commit_index, advance_state_machine.
     """
 
     def __init__(
@@ -289,10 +320,7 @@ class Raft(Server):
     ) -> None:
         super().__init__(node)
         self.storage, self.lease_reads = storage, lease_reads
-        # Requests that clients sent to this node in the last REQUEST_TIMEOUT, with arrival times
-        self.new_requests: deque[tuple[float, Request]] = deque()  # not forwarded yet
-        self.forwarded_requests: deque[tuple[float, Request]] = deque()  # resent to a new leader
-        self.garbage: list[TrieNode] = []  # see `free_garbage`
+        self.forwarder, self.snapshots = Forwarder(self), Snapshots(self)
 
         self.node.on_init(self.init)
         self.node.on("txn", self.client_req)
@@ -300,37 +328,37 @@ class Raft(Server):
         self.on_peer("request_vote_res", self.on_request_vote_res)
         self.on_peer("append_entries", self.on_append_entries)
         self.on_peer("append_entries_res", self.on_append_entries_res)
-        self.on_peer("forward", self.on_forward)
-        self.on_peer("install_snapshot", self.on_install_snapshot)
-        self.on_peer("install_snapshot_res", self.on_install_snapshot_res)
+        self.on_peer("forward", self.forwarder.on_forward)
+        self.on_peer("install_snapshot", self.snapshots.on_install_snapshot)
+        self.on_peer("install_snapshot_res", self.snapshots.on_install_snapshot_res)
         self.on_peer("probe", self.on_probe)
         self.on_peer("probe_res", self.on_probe_res)
 
-    def start(self, saved: HardState, log: Log, snapshot: SnapshotBuilder) -> None:
+    def start(self, saved: HardState, log: Log, snapshot: IncomingSnapshot) -> None:
         """Becomes a follower with this persistent state."""
-        # Persistent state (figure 2); `HardState` describes the additions
+        # Persistent state (figure 2)
         self.term, self.voted_for = saved.term, saved.voted_for
         self.log = log
-        self.timeout, self.cluster = saved.timeout, saved.cluster
-        self.catch_up_position = saved.catch_up_position
 
-        # Volatile state
+        # Volatile state (figure 2)
         self.role = "follower"  # or "pre-candidate", "candidate", "leader"
         self.leader: str | None = None  # of this term, while this node hears from it
         self.commit_index = self.last_applied = log.base
         self.state_machine, self.sessions = snapshot.state_machine(), snapshot.sessions
-        self.backlog = 0  # requests that wait at the leader, as it last reported
-        self.nonce = self.node.random.getrandbits(48)  # identifies replies to this incarnation
-        # It may have heard from a leader just before the restart.
-        self.sticky_until = self.node.now() + self.timeout if self.term else -math.inf
+        self.votes: set[str] = set()  # while it campaigns
+        self.leadership: Leadership | None = None  # while it leads
+
+        # Timing, in seconds. Until `sticky_until`, the node votes for nobody (thesis 4.2.3). A
+        # restarted node may have heard from its leader a moment ago.
+        self.election_timeout = saved.election_timeout
+        self.sticky_until = self.node.now() + self.election_timeout if self.term else -math.inf
         self.reset_election_deadline()
 
-        # State of one role or activity
-        self.votes: set[str] = set()
-        self.leadership: Leadership | None = None
-        self.saving: SnapshotReader | None = None
-        self.receiving: SnapshotBuilder | None = None
-        self.recovery = None if self.term else Recovery(self.node, saved.has_lost_state)
+        # Protection against lost and misplaced files; see `Recovery` and `ClusterId`
+        self.nonce = self.node.random.getrandbits(48)  # identifies this incarnation
+        self.recovery = None if self.term else Recovery(self, saved.has_lost_state)
+        self.catch_up_position = saved.catch_up_position  # (0, 0) unless it ever lost its log
+        self.cluster = saved.cluster
 
     def init(self) -> None:
         self.majority = majority(1 + len(self.node.other_node_ids))
@@ -338,33 +366,17 @@ class Raft(Server):
         self.node.on_drained(self.end_turn)
         self.node.every(TICK, self.tick)
         self.node.every(RETRY_INTERVAL, self.request_votes)
-        # Maelstrom starts the first node last, so only its peers are sure to exist already.
-        if self.recovery and self.node.node_id == self.node.node_ids[0]:
-            self.recovery.probe_at = -math.inf
-            self.advance_recovery()
 
-    def on_peer(self, type: str, handler: Callable[[str, Body], None]) -> None:
-        """Registers handler(src, body) for a message that only other nodes may send."""
-
-        def receive(msg: Message) -> None:
-            src, body = msg["src"], msg["body"]
-            if src not in self.node.other_node_ids:
-                raise RPCError.not_supported(f"only servers may send {type}")
-            if self.cluster.conflicts_with(*body["cluster"]):
-                self.on_other_cluster(src, body)
-            elif not self.recovery or self.recovery.admits(src, body):
-                handler(src, body)
-
-        self.node.on(type, receive)
-
-    def send(self, dest: str, type: str, /, **fields: Any) -> None:
-        """Sends a message to another node. It has this node's term, unless `fields` has another."""
-        self.node.send(dest, {"type": type, "term": self.term, "cluster": self.cluster, **fields})
+    def tick(self) -> None:
+        self.check_election_deadline()
+        self.forwarder.expire_requests()
+        self.snapshots.tick()
 
     def end_turn(self) -> None:
         """Does the work that follows from this turn's messages, and saves the state (figure 2)."""
-        self.advance_recovery()
-        self.forward_new_requests()
+        if self.recovery:
+            self.recovery.advance()
+        self.forwarder.forward_new_requests()
         if self.leadership:
             self.advance_commit_index(self.leadership)
         self.advance_state_machine()
@@ -374,34 +386,29 @@ class Raft(Server):
         if self.storage:
             self.storage.save(self.hard_state(), self.log)
 
-    def tick(self) -> None:
-        self.check_election_deadline()
-        self.expire_requests()
-        if self.receiving and self.receiving.last_index <= self.commit_index:
-            self.receive_into(None)  # abandoned by its leader, and no longer needed
-        if self.storage:
-            self.save_snapshot(self.storage)
-        self.compact_log()
-        self.free_garbage()
-
-    def note(self, text: str) -> None:
-        self.node.log(f"{self.node.node_id} term {self.term}: {text}")
-
     # Elections (section 5.2)
 
     def reset_election_deadline(self) -> None:
         """Sets the deadline one to two timeouts ahead: at random, so that votes rarely split."""
-        self.election_deadline = self.node.now() + self.timeout * self.node.random.uniform(1, 2)
+        delay = self.election_timeout * self.node.random.uniform(1, 2)
+        self.election_deadline = self.node.now() + delay
 
     def check_election_deadline(self) -> None:
         """Campaigns at the deadline, which a leader postpones while a majority replies."""
-        if self.leadership and self.node.now() < self.leadership.confirmed_at() + self.timeout:
+        now = self.node.now()
+        if self.leadership and now < self.leadership.confirmed_at() + self.election_timeout:
             self.reset_election_deadline()
-        elif self.node.now() >= self.election_deadline:
+        elif now >= self.election_deadline:
             self.leader = self.leadership = None
             self.reset_election_deadline()
             if self.may_campaign():
                 self.become_pre_candidate()
+
+    def may_campaign(self) -> bool:
+        """True, unless the node has lost its state and not yet caught up."""
+        if self.recovery:
+            return self.recovery.may_be_new_cluster()
+        return self.log.position >= self.catch_up_position
 
     def advance_term(self, term: int) -> None:
         self.term, self.voted_for = term, None
@@ -436,14 +443,13 @@ class Raft(Server):
         self.role, self.leader = "leader", self.node.node_id
         self.note("leader")
         self.reset_election_deadline()
-        if not self.cluster.id:
+        if not self.cluster.id:  # the first leader names the cluster
             self.cluster = ClusterId(1 + self.node.random.getrandbits(48))
-        self.log.append(
-            Entry(self.term)
-        )  # a no-op: committing it commits all earlier entries (5.4.2)
-        followers, round_trip = self.node.other_node_ids, ROUND_TRIP * self.timeout
-        self.leadership = Leadership(followers, self.log.last_index, round_trip)
-        self.forward_again()
+        # A no-op: committing it also commits all earlier entries (section 5.4.2).
+        self.log.append(Entry(self.term))
+        round_trip = ROUND_TRIP_FRACTION * self.election_timeout
+        self.leadership = Leadership(self.node.other_node_ids, self.log.last_index, round_trip)
+        self.forwarder.forward_again()
 
     def request_votes(self) -> None:
         """Asks all peers for their votes. A timer repeats this, since messages may be lost."""
@@ -451,23 +457,22 @@ class Raft(Server):
             is_pre_vote = self.role == "pre-candidate"
             last_log_term, last_log_index = self.log.position
             for node_id in self.node.other_node_ids:
-                self.send(
+                self.call(
                     node_id,
                     "request_vote",
                     term=self.term + 1 if is_pre_vote else self.term,
                     pre_vote=is_pre_vote,
                     last_log_index=last_log_index,
                     last_log_term=last_log_term,
-                    echo=[self.nonce, self.node.now()],
                 )
             self.count_votes()  # the node may be alone
 
     def on_request_vote(self, src: str, body: Body) -> None:
         """Grants one vote in a term (5.2), and only to a log that is up-to-date (5.4.1)."""
         theirs = body["last_log_term"], body["last_log_index"]
-        is_up_to_date = theirs >= self.voting_position()
+        is_up_to_date = theirs >= max(self.log.position, self.catch_up_position)
         if self.node.now() < max(self.sticky_until, self.lease_end()):
-            granted = False  # leader stickiness (thesis 4.2.3): the current leader is alive
+            granted = False  # the current leader is alive
         elif body["pre_vote"]:
             granted = body["term"] > self.term and is_up_to_date
         else:
@@ -477,25 +482,19 @@ class Raft(Server):
                 self.voted_for = src
                 self.become_follower(f"voted for {src}")
                 self.reset_election_deadline()
-        self.send(
-            src, "request_vote_res", pre_vote=body["pre_vote"], granted=granted, echo=body["echo"]
-        )
+        self.respond(src, body, pre_vote=body["pre_vote"], granted=granted)
 
     def on_request_vote_res(self, src: str, body: Body) -> None:
         self.maybe_step_down(body["term"])
-        now, (nonce, sent_at) = self.node.now(), body["echo"]
-        if self.role not in ("pre-candidate", "candidate") or nonce != self.nonce:
+        echo = Echo(*body["echo"])
+        if self.role not in ("pre-candidate", "candidate") or echo.nonce != self.nonce:
             return
-        if now >= self.election_deadline:
-            return  # this node was suspended, so the round trip would be mismeasured
-        timeout = min(max(MIN_TIMEOUT, (now - sent_at) / ROUND_TRIP), MAX_TIMEOUT)
-        self.election_deadline = now + (self.election_deadline - now) * timeout / self.timeout
-        self.timeout = timeout
+        self.measure_election_timeout(echo)
         if body["pre_vote"]:
-            is_for_this_campaign = self.role == "pre-candidate"
+            counts = self.role == "pre-candidate"
         else:
-            is_for_this_campaign = self.role == "candidate" and body["term"] == self.term
-        if body["granted"] and is_for_this_campaign:
+            counts = self.role == "candidate" and body["term"] == self.term
+        if body["granted"] and counts:
             self.votes.add(src)
             self.count_votes()
 
@@ -508,38 +507,64 @@ class Raft(Server):
 
     # Replication (section 5.3)
 
+    def client_req(self, msg: Message) -> None:
+        """Takes a client's request. The forwarder brings it to `propose` on the leader."""
+        self.forwarder.add(parse_request(msg))
+
+    def propose(self, leadership: Leadership, requests: list[Request], is_confirmed: bool) -> None:
+        """Appends requests to the log. Reads skip the log, and wait for `serve_reads`.
+
+        `is_confirmed` means that a majority was still in this term after the requests were made.
+        """
+        # Until its no-op is committed, a leader does not know which entries are.
+        read_index = max(self.commit_index, leadership.first_index)
+        round = 0 if is_confirmed else leadership.round
+        for request in requests:
+            if request.op["type"] == "read":
+                leadership.reads.append(Read(request, read_index, round))
+            else:
+                self.log.append(Entry(self.term, request))
+
     def replicate_log(self, leadership: Leadership) -> None:
-        """Sends each follower its new entries, or a heartbeat if one is due. Ends the round."""
-        now, applied = self.node.now(), max(self.last_applied, leadership.first_index - 1)
-        self.backlog = self.log.last_index - applied + len(leadership.reads)
+        """Sends a message to each follower for which one is due, and ends the round."""
         read_round = max((read.round for read in leadership.reads), default=0)
         for node_id, follower in leadership.progress.items():
-            prev_index = max(follower.next_index - 1, self.log.base)
-            last_index = self.log.seek(prev_index, MESSAGE_SIZE)
-            has_entries = last_index >= follower.unsent_index
-            is_awaited = read_round > follower.sent_round
-            interval = HEARTBEAT_INTERVAL
-            if (has_entries or is_awaited) and not follower.snapshot:
-                interval = 0 if follower.acked_round >= follower.sent_round else BATCH_INTERVAL
-            if now < follower.sent_at + interval * self.timeout:
-                continue
-            follower.sent_round, follower.sent_at = leadership.round, now
-            header = {"timeout": self.timeout, "echo": [self.term, leadership.round, now]}
-            if follower.snapshot:
-                self.send(node_id, "install_snapshot", **header, **follower.snapshot.chunk)
-                continue
-            follower.next_index, follower.unsent_index = follower.unsent_index, last_index + 1
-            self.send(
-                node_id,
-                "append_entries",
-                **header,
-                prev_log_index=prev_index,
-                prev_log_term=self.log[prev_index].term,
-                entries=self.log.between(prev_index + 1, last_index),
-                leader_commit=self.commit_index,
-                backlog=self.backlog,
-            )
+            if self.node.now() >= follower.sent_at + self.send_interval(follower, read_round):
+                follower.sent_round, follower.sent_at = leadership.round, self.node.now()
+                if follower.snapshot:
+                    self.snapshots.send_chunk(node_id, follower.snapshot)
+                else:
+                    self.send_append_entries(node_id, follower)
         leadership.round += 1
+
+    def send_interval(self, follower: Progress, read_round: int) -> float:
+        """Returns the seconds from a follower's last message to its next one."""
+        has_new_entries = self.next_batch(follower)[1] >= follower.unsent_index
+        is_awaited_by_read = read_round > follower.sent_round
+        if follower.snapshot or not (has_new_entries or is_awaited_by_read):
+            return HEARTBEAT_FRACTION * self.election_timeout
+        has_replied = follower.acked_round >= follower.sent_round
+        return 0 if has_replied else BATCH_FRACTION * self.election_timeout
+
+    def next_batch(self, follower: Progress) -> tuple[int, int]:
+        """Returns the index before the entries of a follower's next message, and their last one."""
+        prev_index = max(follower.next_index - 1, self.log.base)
+        return prev_index, self.log.index_at_bytes(prev_index, MESSAGE_SIZE)
+
+    def send_append_entries(self, node_id: str, follower: Progress) -> None:
+        prev_index, last_index = self.next_batch(follower)
+        self.call(
+            node_id,
+            "append_entries",
+            prev_log_index=prev_index,
+            prev_log_term=self.log[prev_index].term,
+            entries=self.log.between(prev_index + 1, last_index),
+            leader_commit=self.commit_index,
+            election_timeout=self.election_timeout,
+            backlog=self.forwarder.backlog(),
+        )
+        follower.next_index = follower.unsent_index  # repeats the new entries once
+        follower.unsent_index = last_index + 1
 
     def on_append_entries(self, src: str, body: Body) -> None:
         """Takes the leader's entries if the entry before them matches (figure 2)."""
@@ -548,28 +573,29 @@ class Raft(Server):
             prev_index <= self.commit_index  # committed, so the leader has the same (5.4.3)
             or self.log.has(prev_index, body["prev_log_term"])
         )
-        match_index = self.commit_index
         if success:
             self.merge_entries(prev_index + 1, body["entries"])
             match_index = prev_index + len(body["entries"])
             self.commit_index = max(self.commit_index, min(body["leader_commit"], match_index))
-            self.backlog = body["backlog"]
-        self.send(
-            src, "append_entries_res", success=success, match_index=match_index, echo=body["echo"]
-        )
+            self.forwarder.reported_backlog = body["backlog"]
+        else:
+            # In the paper, the leader now goes back one entry at a time. Committed entries are
+            # sure to match, so it can go straight to the last of those.
+            match_index = self.commit_index
+        self.respond(src, body, success=success, match_index=match_index)
 
     def accept_leader(self, src: str, body: Body) -> bool:
         """Follows the sender of a leader's message. Returns False if its term is over."""
         self.maybe_step_down(body["term"])
         if body["term"] < self.term:
             return False
-        self.adopt_cluster(ClusterId(*body["cluster"]))
+        self.adopt_cluster_id(body)
         if self.leader != src:
             self.role, self.leader = "follower", src
             self.note(f"follower of {src}")
-            self.forward_again()
-        self.timeout = body["timeout"]
-        self.sticky_until = self.node.now() + self.timeout
+            self.forwarder.forward_again()
+        self.election_timeout = body["election_timeout"]
+        self.sticky_until = self.node.now() + self.election_timeout
         self.reset_election_deadline()
         return True
 
@@ -583,40 +609,38 @@ class Raft(Server):
                 return
 
     def on_append_entries_res(self, src: str, body: Body) -> None:
-        """Advances a follower's progress or, after a rejection, goes back to its match index."""
+        """Advances a follower's next index or, after a rejection, rewinds it."""
         follower = self.accept_reply(src, body)
-        if not (follower and self.leadership):
+        if not follower or follower.snapshot:
             return
-        _, round, _ = body["echo"]
         if body["success"]:
             follower.next_index = max(follower.next_index, follower.match_index + 1)
-        elif round > follower.rewound_round and not follower.snapshot:
-            follower.rewound_round = follower.sent_round
-            follower.send_from(follower.match_index + 1)
-            if follower.match_index < self.log.base:
-                follower.snapshot = self.take_snapshot(self.leadership.round)
-                follower.sent_at = -math.inf
+        elif Echo(*body["echo"]).round > follower.rewound_round:
+            follower.rewind()
+            if follower.next_index <= self.log.base:  # the entries that it needs are gone
+                self.snapshots.start_sending(follower)
 
     def accept_reply(self, src: str, body: Body) -> Progress | None:
         """Records a follower's reply, and returns its progress; None if the reply is obsolete."""
         self.maybe_step_down(body["term"])
-        leadership, (term, round, sent_at) = self.leadership, body["echo"]
-        if not leadership or term != self.term or round <= leadership.progress[src].reset_round:
+        echo = Echo(*body["echo"])
+        if not self.leadership or echo.term != self.term:
             return None
-        follower = leadership.progress[src]
-        follower.match_index = max(follower.match_index, body["match_index"])
-        follower.acked_round = max(follower.acked_round, round)
-        follower.acked_sent_at = max(follower.acked_sent_at, sent_at)
-        if sent_at == leadership.confirmed_at():  # this reply completes a majority
-            leadership.round_trip += (self.node.now() - sent_at - leadership.round_trip) / 8
-            # Only an election raises the timeout: a longer lease would outlast earlier stickiness.
-            if self.timeout / 2 > max(MIN_TIMEOUT, leadership.round_trip / ROUND_TRIP):
-                self.timeout /= 2
+        follower = self.leadership.progress[src]
+        if echo.round <= follower.reset_round:
+            return None
+        follower.match_index = max(follower.match_index, body["match_index"])  # also if it rejects
+        if echo.round > follower.acked_round:
+            was_confirmed = self.leadership.confirmed_round() >= echo.round
+            follower.acked_round, follower.acked_sent_at = echo.round, echo.sent_at
+            if not was_confirmed and self.leadership.confirmed_round() >= echo.round:
+                self.shorten_election_timeout(self.leadership, echo)
         return follower
 
     def advance_commit_index(self, leadership: Leadership) -> None:
         """Commits the entries that a majority has, if the last is of this term (section 5.4.2)."""
-        index = leadership.quorum(self.log.last_index, lambda follower: follower.match_index)
+        last_index = self.log.last_index
+        index = leadership.reached_by_majority(last_index, lambda follower: follower.match_index)
         if index > self.commit_index and self.log[index].term == self.term:
             self.commit_index = index
             self.cluster = ClusterId(self.cluster.id, is_committed=True)
@@ -632,7 +656,7 @@ class Raft(Server):
             if request:
                 res = self.sessions.apply_once(request, self.last_applied, self.apply)
                 if self.leadership and term == self.term:
-                    self.reply(request, res)
+                    self.reply_to_client(request, res)
 
     def apply(self, op: Body) -> Body:
         """Applies an operation to the state machine, and returns the body of the reply."""
@@ -644,203 +668,92 @@ class Raft(Server):
         """Schedules a turn for unfinished work, and lets heartbeats through before it."""
         self.node.after(TIME_SLICE / 10, lambda: None)
 
-    # Clients (section 8). Any node takes requests; the leader replies directly to the client.
-
-    def client_req(self, msg: Message) -> None:
-        if "msg_id" not in msg["body"]:
-            raise RPCError.malformed_request("a request needs a msg_id")
-        if self.backlog + len(self.new_requests) >= MAX_BACKLOG:
-            raise RPCError.temporarily_unavailable("too many requests are waiting; retry later")
-        self.new_requests.append((self.node.now(), parse_request(msg)))
-
-    def reply(self, request: Request, res: Body) -> None:
-        self.node.send(request.client, {**res, "in_reply_to": request.op["msg_id"]})
-
-    def forward_new_requests(self) -> None:
-        """Gives new requests to the leader, except retries whose reply this node already has."""
-        requests = []
-        while self.leader and self.new_requests:
-            arrived_at, request = self.new_requests.popleft()
-            if cached := self.sessions.replies.get(request.digest):
-                self.reply(request, cached[0])
-                continue
-            if request.digest:
-                request = Request(*request[:-1], checked_index=self.last_applied)
-            requests.append(request)
-            self.forwarded_requests.append((arrived_at, request))
-        self.forward(requests)
-
-    def forward_again(self) -> None:
-        """Gives a new leader the recent requests that earlier leaders may have lost."""
-        recent = (request for _, request in self.forwarded_requests)
-        self.forward([request for request in recent if request.digest not in self.sessions.replies])
-
-    def forward(self, requests: list[Request]) -> None:
-        if requests and self.leadership:
-            self.propose(self.leadership, requests, confirmations=1)
-        elif requests and self.leader:
-            self.send(self.leader, "forward", requests=requests)
-
-    def on_forward(self, src: str, body: Body) -> None:
-        """Proposes a follower's requests. If this node no longer leads, the follower resends them.
-
-        A sender in the same term has itself confirmed this leader, after the requests arrived.
-        """
-        if self.leadership:
-            requests = [Request(*fields) for fields in body["requests"]]
-            self.propose(self.leadership, requests, 2 if body["term"] == self.term else 1)
-
-    def propose(self, leadership: Leadership, requests: list[Request], confirmations: int) -> None:
-        """Appends requests to the log, except reads, which wait for `serve_reads`.
-
-        `confirmations` nodes are known to have been in this term since the requests arrived.
-        """
-        # Until its no-op is committed, a leader does not know which entries are.
-        read_index = max(self.commit_index, leadership.first_index)
-        round = 0 if confirmations >= self.majority else leadership.round
-        for request in requests:
-            if request.op["type"] == "read":
-                leadership.reads.append(Read(request, read_index, round))
-            else:
-                self.log.append(Entry(self.term, request))
+    # Reads (section 8)
 
     def serve_reads(self, leadership: Leadership) -> None:
         """Serves each read once a majority has confirmed this leader (ReadIndex, thesis 6.4)."""
-        if not leadership.reads:
-            return
-        confirmed_round = leadership.quorum(math.inf, lambda follower: follower.acked_round)
-        if self.has_lease():
-            confirmed_round = math.inf
-        deadline, reads, leadership.reads = self.node.now() + TIME_SLICE, leadership.reads, []
-        for read in reads:
+        has_lease = self.lease_reads and self.node.now() < self.lease_end()
+        confirmed_round = math.inf if has_lease else leadership.confirmed_round()
+        deadline, waiting = self.node.now() + TIME_SLICE, []
+        for read in leadership.reads:
             is_ready = read.round <= confirmed_round and read.read_index <= self.last_applied
             if is_ready and self.node.now() <= deadline:
-                self.reply(read.request, self.apply(read.request.op))
+                self.reply_to_client(read.request, self.apply(read.request.op))
             else:
-                leadership.reads.append(read)
+                waiting.append(read)
+        leadership.reads = waiting
         if self.node.now() > deadline:
             self.continue_later()
 
-    def has_lease(self) -> bool:
-        """Whether a leader may skip the confirmation of a read (--lease-reads, thesis 6.4.1).
+    def lease_end(self) -> float:
+        """Returns until when no other leader can be elected; -inf on a node that does not lead.
 
         A follower votes for nobody, not even itself, for one election timeout after it hears from
-        its leader. A majority has heard from this one since `confirmed_at`. So no other leader can
-        be elected before the lease ends, provided that all clocks run at about the same speed.
+        its leader, and a majority has heard from this one since `confirmed_at`. That holds only if
+        all clocks run at about the same speed, so only --lease-reads relies on it (thesis 6.4.1).
         """
-        return self.lease_reads and self.node.now() < self.lease_end()
-
-    def lease_end(self) -> float:
-        """Returns until when a leader can count on its followers' stickiness; -inf on others."""
         if not self.leadership:
             return -math.inf
-        return self.leadership.confirmed_at() + LEASE * self.timeout
+        return self.leadership.confirmed_at() + LEASE_FRACTION * self.election_timeout
 
-    def expire_requests(self) -> None:
-        """Fails old requests that were never forwarded. Forwarded ones may still take effect."""
-        cutoff = self.node.now() - REQUEST_TIMEOUT
-        while self.new_requests and self.new_requests[0][0] < cutoff:
-            _, request = self.new_requests.popleft()
-            self.reply(request, RPCError.temporarily_unavailable("no leader").to_json())
-        while self.forwarded_requests and self.forwarded_requests[0][0] < cutoff:
-            self.forwarded_requests.popleft()
+    # The election timeout must be longer than a round trip (section 5.6), and Maelstrom's latency
+    # is not known in advance. A candidate measures it, and as leader sends it to its followers.
 
-    # Snapshots (section 7)
+    def measure_election_timeout(self, echo: Echo) -> None:
+        """Sets a candidate's timeout from the round trip of a vote, and rescales its deadline."""
+        now = self.node.now()
+        if now < self.election_deadline:  # otherwise this node was suspended in between
+            timeout = min(max(MIN_TIMEOUT, (now - echo.sent_at) / ROUND_TRIP_FRACTION), MAX_TIMEOUT)
+            remaining = (self.election_deadline - now) * timeout / self.election_timeout
+            self.election_timeout, self.election_deadline = timeout, now + remaining
 
-    def take_snapshot(self, round: int = 0) -> SnapshotReader:
-        """Takes a snapshot of the applied state. That is cheap, because the Map is immutable."""
-        last_term, id = self.log[self.last_applied].term, [self.term, round]
-        return SnapshotReader(id, self.last_applied, last_term, self.state_machine, self.sessions)
+    def shorten_election_timeout(self, leadership: Leadership, echo: Echo) -> None:
+        """Halves the timeout if a majority replies quickly. A longer one would stretch a lease."""
+        leadership.round_trip += (self.node.now() - echo.sent_at - leadership.round_trip) / 8
+        needed = max(MIN_TIMEOUT, leadership.round_trip / ROUND_TRIP_FRACTION)
+        if self.election_timeout / 2 > needed:
+            self.election_timeout /= 2
 
-    def save_snapshot(self, storage: Storage) -> None:
-        """Saves one chunk of a snapshot. Starts one if the log has outgrown the last one."""
-        threshold = self.log.seek(self.last_applied, -LOG_KEPT - storage.snapshot_size)
-        if threshold > storage.snapshot_index and not (self.saving or self.receiving):
-            self.saving = self.take_snapshot()
-        if self.saving:
-            storage.save_chunk(self.saving.chunk)
-            if not self.saving.advance():
-                self.saving = None
+    # Messages
 
-    def compact_log(self) -> None:
-        """Discards a slice of the old entries that neither a restart nor a follower needs."""
-        index = self.log.seek(self.last_applied, -LOG_KEPT)
-        for follower in self.leadership.progress.values() if self.leadership else ():
-            silence = self.node.now() - follower.acked_sent_at
-            if silence > MAX_TIMEOUT:
-                follower.snapshot = None
-            if follower.snapshot or silence < self.timeout:
-                needed = follower.snapshot.last_index if follower.snapshot else follower.match_index
-                index = min(index, max(needed, self.log.seek(self.last_applied, -MAX_LOG_KEPT)))
-        if self.storage:
-            index = min(index, self.storage.snapshot_index)
-        self.log.discard_through(min(index, self.log.seek(self.log.base, DISCARD_SIZE)))
+    def on_peer(self, type: str, handler: Callable[[str, Body], None]) -> None:
+        """Registers handler(src, body) for a message that only this cluster's nodes may send."""
 
-    def on_install_snapshot(self, src: str, body: Body) -> None:
-        """Takes a chunk of a snapshot (figure 13). It is committed, whichever leader sent it."""
-        self.accept_leader(src, body)
-        if body["last_index"] > self.commit_index:
-            if body["offset"] == 0 and not (self.receiving and self.receiving.id >= body["id"]):
-                self.receive_into(SnapshotBuilder(body["id"]))
-            if self.receiving and self.receiving.expects(body):
-                self.receiving.add(body)
-                if self.storage:
-                    self.storage.save_chunk(body)
-                if body["done"]:
-                    self.adopt_cluster(ClusterId(*body["cluster"]))
-                    self.install_snapshot(self.receiving)
-        self.send(
-            src,
-            "install_snapshot_res",
-            id=body["id"],
-            offset=body["offset"],
-            success=bool(self.receiving and self.receiving.has(body)),
-            match_index=self.commit_index,
-            echo=body["echo"],
-        )
+        def receive(msg: Message) -> None:
+            src, body = msg["src"], msg["body"]
+            if src not in self.node.other_node_ids:
+                raise RPCError.not_supported(f"only servers may send {type}")
+            if self.cluster.rejects(body):
+                self.on_other_cluster(src, body)
+            elif not self.recovery or self.recovery.admits(src, body):
+                handler(src, body)
 
-    def receive_into(self, snapshot: SnapshotBuilder | None) -> None:
-        """Drops any unfinished snapshot, received or saved: storage has room for only one."""
-        if self.receiving:
-            self.garbage.append(self.receiving.root)
-        self.receiving, self.saving = snapshot, None
+        self.node.on(type, receive)
 
-    def install_snapshot(self, snapshot: SnapshotBuilder) -> None:
-        if self.log.has(snapshot.last_index, snapshot.last_term):
-            self.log.discard_through(snapshot.last_index)  # later entries stay
-        else:
-            self.log = Log(snapshot.last_index, snapshot.last_term)
-        with self.lock:
-            self.garbage.append(self.state_machine.map.root)
-            self.state_machine, self.sessions = snapshot.state_machine(), snapshot.sessions
-        self.commit_index = self.last_applied = snapshot.last_index
-        self.receiving = None
-        self.note(f"installed a snapshot up to index {snapshot.last_index}")
+    def send(self, dest: str, type: str, /, **fields: Any) -> None:
+        """Sends a message to another node. It has this node's term, unless `fields` has another."""
+        self.node.send(dest, {"type": type, "term": self.term, "cluster": self.cluster, **fields})
 
-    def on_install_snapshot_res(self, src: str, body: Body) -> None:
-        """Continues with the next chunk, or with the entries after the snapshot."""
-        follower = self.accept_reply(src, body)
-        if not (follower and follower.snapshot and follower.snapshot.is_at(body)):
-            return
-        follower.sent_at = -math.inf
-        if not (body["success"] and follower.snapshot.advance()):
-            # It has installed the snapshot, or a restart has lost the chunks and it needs another.
-            follower.snapshot = None
-            follower.rewound_round = follower.sent_round
-            follower.send_from(follower.match_index + 1)
+    def call(self, dest: str, type: str, /, **fields: Any) -> None:
+        """Sends a request, which the peer answers with `respond`."""
+        round = self.leadership.round if self.leadership else 0
+        self.send(dest, type, **fields, echo=Echo(self.nonce, self.term, round, self.node.now()))
 
-    def free_garbage(self) -> None:
-        """Frees a slice of the tries that snapshots have replaced. A large one takes a second."""
-        for _ in range(200):
-            if self.garbage and type(node := self.garbage.pop()) is list:
-                self.garbage += node
+    def respond(self, dest: str, request: Body, /, **fields: Any) -> None:
+        self.send(dest, f"{request['type']}_res", **fields, echo=request["echo"])
 
-    # Restarts, and recovery from a loss of state. `Recovery` explains the protocol.
+    def reply_to_client(self, request: Request, res: Body) -> None:
+        self.node.send(request.client, {**res, "in_reply_to": request.op["msg_id"]})
+
+    def note(self, text: str) -> None:
+        self.node.log(f"{self.node.node_id} term {self.term}: {text}")
+
+    # Restarts, and nodes that have lost their state; see `Recovery` and `ClusterId`
 
     def load(self) -> None:
         """Starts with the stored state, or without any if that is missing or damaged."""
         if not self.storage:
-            self.start(HardState(), Log(), SnapshotBuilder())
+            self.start(HardState(), Log(), IncomingSnapshot())
             self.note("state is in memory only; use --data-dir to keep it across restarts")
             return
         try:
@@ -854,192 +767,133 @@ class Raft(Server):
         self.note(f"state is stored in {self.storage.path}")
 
     def hard_state(self) -> HardState:
-        has_lost_state = bool(self.recovery and self.recovery.has_lost_state)
         return HardState(
-            self.term,
-            self.voted_for,
-            self.timeout,
-            self.cluster,
-            has_lost_state,
-            self.catch_up_position,
+            term=self.term,
+            voted_for=self.voted_for,
+            election_timeout=self.election_timeout,
+            cluster=self.cluster,
+            has_lost_state=bool(self.recovery and self.recovery.has_lost_state),
+            catch_up_position=self.catch_up_position,
         )
 
     def discard_state(self, reason: str) -> None:
         if self.storage:
             reason += f"; moved its files to {self.storage.set_aside()}"
-        self.start(HardState(has_lost_state=True), Log(), SnapshotBuilder())
+        self.snapshots.abort()
+        self.start(HardState(has_lost_state=True), Log(), IncomingSnapshot())
         self.note(f"recovering: {reason}")
 
-    def adopt_cluster(self, cluster: ClusterId) -> None:
-        """Takes a leader's cluster id, which does not conflict with this node's."""
-        if cluster.id != self.cluster.id:
-            self.log.truncate_after(0)  # its first leader never committed, and was replaced
+    def adopt_cluster_id(self, body: Body) -> None:
+        """Takes the cluster id from a leader's message, unless this node's is committed."""
         if not self.cluster.is_committed:
+            cluster = ClusterId(*body["cluster"])
+            if cluster.id != self.cluster.id:
+                self.log.truncate_after(0)  # it is from a first leader that never committed
             self.cluster = cluster
 
     def on_other_cluster(self, src: str, body: Body) -> None:
         """Ignores a node of another cluster, unless it leads a majority: then this log is wrong."""
-        if body["type"] in LEADER_MESSAGES and ClusterId(*body["cluster"]).is_committed:
+        is_leader = body["type"] in ("append_entries", "install_snapshot")
+        if is_leader and ClusterId(*body["cluster"]).is_committed:
             self.discard_state(f"its log is not from the cluster that {src} leads")
-
-    def advance_recovery(self) -> None:
-        """Probes the peers, and rejoins the cluster once their replies allow it."""
-        recovery = self.recovery
-        if not recovery:
-            return
-        if recovery.is_surely_new_cluster():
-            self.recovery = None
-            if self.node.node_id == self.node.node_ids[0]:
-                self.become_candidate()  # there is no leader to wait for, or to disrupt
-        elif recovery.is_complete():
-            self.rejoin(list(recovery.replies.values()))
-        elif self.node.now() >= recovery.probe_at:
-            recovery.probe_at = self.node.now() + RETRY_INTERVAL
-            for node_id in self.node.other_node_ids:
-                self.send(node_id, "probe", echo=self.nonce)
-            if status := recovery.new_status():
-                self.note(status)
 
     def on_probe(self, src: str, body: Body) -> None:
         """Describes this node to a peer without state. A leader forgets what that peer had."""
-        self.advance_recovery()  # in a new cluster, so that its probe precedes the first election
+        if self.recovery:
+            self.recovery.advance()  # in a new cluster, its own probe must precede the election
         if self.leadership:
             index, round = self.log.last_index + 1, self.leadership.round
             self.leadership.progress[src] = Progress(index, index, reset_round=round - 1)
-        self.send(
+        self.respond(
             src,
-            "probe_res",
-            position=self.voting_position(),
+            body,
+            position=max(self.log.position, self.catch_up_position),
             has_state=not self.recovery and self.log.position >= self.catch_up_position,
             has_lost_state=self.hard_state().has_lost_state,
-            echo=body["echo"],
         )
 
     def on_probe_res(self, src: str, body: Body) -> None:
-        if self.recovery and body["echo"] == self.nonce:
+        if self.recovery and Echo(*body["echo"]).nonce == self.nonce:
             self.recovery.add_reply(src, body)
 
-    def rejoin(self, replies: list[Body]) -> None:
-        """Assumes the worst about what this node has forgotten, and follows a leader again."""
-        self.advance_term(max(reply["term"] for reply in replies))
-        self.voted_for = self.node.node_id  # it may have voted in this term already
-        self.catch_up_position = max(tuple(reply["position"]) for reply in replies)
-        self.cluster = max(ClusterId(*reply["cluster"]) for reply in replies)
-        self.become_follower("recovered from its peers")
-        self.reset_election_deadline()
 
-    def voting_position(self) -> tuple[int, int]:
-        """Returns the log position that this node defends with its vote."""
-        return max(self.log.position, self.catch_up_position)
-
-    def may_campaign(self) -> bool:
-        if self.recovery:
-            return self.recovery.may_be_new_cluster()
-        return self.log.position >= self.catch_up_position
+# Clients
 
 
-LEADER_MESSAGES = ("append_entries", "install_snapshot")
+class Forwarder:
+    """Brings the requests of a node's clients to the leader, which replies to them directly.
 
-
-class ClusterId(NamedTuple):
-    """Identifies a log's origin: terms and indexes alone can coincide between two clusters.
-
-    The first leader chooses the id at random. Like an entry, it can be replaced until it commits.
+    In the paper, a client finds the leader itself (section 8). Maelstrom's clients do not.
     """
 
-    id: int = 0  # 0 until the node has heard from a leader
-    is_committed: bool = False
+    def __init__(self, raft: Raft) -> None:
+        self.raft = raft
+        # The requests of the last REQUEST_TIMEOUT, each with its time of arrival
+        self.new: deque[tuple[float, Request]] = deque()  # not forwarded yet
+        self.forwarded: deque[tuple[float, Request]] = deque()  # each new leader gets them again
+        self.reported_backlog = 0  # from the leader's last message
 
-    def conflicts_with(self, id: int, is_committed: bool) -> bool:
-        return id != self.id and 0 not in (id, self.id) and (is_committed or self.is_committed)
+    def add(self, request: Request) -> None:
+        if request.op["msg_id"] is None:
+            raise RPCError.malformed_request("a request needs a msg_id")
+        if self.backlog() + len(self.new) >= MAX_BACKLOG:
+            raise RPCError.temporarily_unavailable("too many requests are waiting; retry later")
+        self.new.append((self.raft.node.now(), request))
 
+    def backlog(self) -> int:
+        """Returns how many requests are waiting at the leader."""
+        raft, leadership = self.raft, self.raft.leadership
+        if not leadership:
+            return self.reported_backlog if raft.leader else 0
+        done = max(raft.last_applied, leadership.first_index - 1)
+        return raft.log.last_index - done + len(leadership.reads)
 
-class HardState(NamedTuple):
-    """The persistent state other than the log (figure 2)."""
+    def forward_new_requests(self) -> None:
+        """Forwards new requests, except retries whose reply this node already has."""
+        raft, requests = self.raft, []
+        while raft.leader and self.new:
+            arrived_at, request = self.new.popleft()
+            if request.digest in raft.sessions.replies:
+                raft.reply_to_client(request, raft.sessions.cached_reply(request))
+                continue
+            if request.op["type"] != "read":
+                client, op, size, digest, _ = request
+                request = Request(client, op, size, digest, checked_index=raft.last_applied)
+            requests.append(request)
+            self.forwarded.append((arrived_at, request))
+        self.forward(requests)
 
-    term: int = 0
-    voted_for: str | None = None
-    timeout: float = FIRST_TIMEOUT  # the election timeout, so that stickiness survives a restart
-    cluster: ClusterId = ClusterId()
-    has_lost_state: bool = False  # see `Recovery`
-    catch_up_position: tuple[int, int] = (0, 0)  # the best log position that `Recovery` found
+    def forward_again(self) -> None:
+        """Gives a new leader the recent requests that earlier leaders may have lost."""
+        applied = self.raft.sessions.replies
+        self.forward([request for _, request in self.forwarded if request.digest not in applied])
 
+    def forward(self, requests: list[Request]) -> None:
+        if requests and self.raft.leadership:
+            self.raft.propose(self.raft.leadership, requests, is_confirmed=False)
+        elif requests and self.raft.leader:
+            self.raft.send(self.raft.leader, "forward", requests=requests)
 
-class Recovery:
-    """The state of a node that has no term: either its cluster is new, or it has lost its state.
+    def on_forward(self, src: str, body: Body) -> None:
+        """Proposes a follower's requests. If this node no longer leads, the follower resends them.
 
-    Raft assumes that a node never forgets its vote or its log. A wiped disk, a damaged file and a
-    restart in memory all break that assumption. The cure follows Viewstamped Replication (Liskov
-    and Cowling 2012, section 4.3):
+        The sender's term shows whether it still followed this leader after the requests were made.
+        Of three nodes, the two are a majority, which saves a read its round of confirmation.
+        """
+        raft = self.raft
+        if raft.leadership:
+            is_confirmed = body["term"] == raft.term and raft.majority <= 2
+            requests = [Request(*fields) for fields in body["requests"]]
+            raft.propose(raft.leadership, requests, is_confirmed)
 
-    1. The node probes its peers. A nonce proves that a reply is newer than the loss.
-    2. If a majority is blank, and nothing shows that there ever was a log, the cluster is new and
-       may elect its first leader. Otherwise the node does not vote, campaign or acknowledge.
-    3. It waits for *all* peers, since any of them may hold a vote or an acknowledgement that it
-       sent before the loss. Enough of them must have state to overlap with every majority.
-    4. It adopts the highest term, with its vote spent. It votes as if it had the best log among
-       the replies, and does not campaign or count as having state until its own log is as good.
-    5. A leader that is probed forgets the node's progress, and ignores its earlier replies.
-    """
-
-    def __init__(self, node: Node, has_lost_state: bool) -> None:
-        self.peers = set(node.other_node_ids)
-        self.majority = majority(len(self.peers) + 1)
-        self.has_lost_state = has_lost_state  # whether the cluster is known to have had a log
-        self.replies: dict[str, Body] = {}  # the latest from each peer
-        self.blank_peers: set[str] = set()  # those that have had no term since this node started
-        self.probe_at = node.now() + FIRST_TIMEOUT  # by then, Maelstrom has started all peers
-        self.status = ""  # as last logged
-        self.has_heard_peer = False
-
-    def admits(self, src: str, body: Body) -> bool:
-        """Learns what a peer's message reveals, and returns whether the node may handle it."""
-        if not self.has_heard_peer:
-            self.has_heard_peer, self.probe_at = True, -math.inf
-        if ClusterId(*body["cluster"]).id:  # only a leader creates one
-            self.has_lost_state = True
-        if body["type"] == "request_vote" and src in self.blank_peers:
-            return not self.has_lost_state  # the candidate has seen the blank majority
-        if body["type"] in ("request_vote", "request_vote_res"):
-            return self.may_be_new_cluster()
-        return body["type"] in ("probe", "probe_res")
-
-    def add_reply(self, src: str, reply: Body) -> None:
-        self.replies[src] = reply
-        if reply["has_lost_state"]:
-            self.has_lost_state = True
-        elif reply["term"] == 0:
-            self.blank_peers.add(src)
-
-    def may_be_new_cluster(self) -> bool:
-        return not self.has_lost_state and 1 + len(self.blank_peers) >= self.majority
-
-    def is_surely_new_cluster(self) -> bool:
-        return not self.has_lost_state and self.blank_peers == self.peers
-
-    def is_complete(self) -> bool:
-        return self.replies.keys() == self.peers and not self.lacks_state()
-
-    def lacks_state(self) -> bool:
-        """Whether the replies could all have missed a committed entry, or mix two clusters."""
-        with_state = sum(reply["has_state"] for reply in self.replies.values())
-        cluster_ids = {ClusterId(*reply["cluster"]).id for reply in self.replies.values()} - {0}
-        return with_state + self.majority <= len(self.peers) + 1 or len(cluster_ids) > 1
-
-    def new_status(self) -> str:
-        """Describes what a node that lost its state is waiting for; "" if that has not changed."""
-        if silent := sorted(self.peers - self.replies.keys()):
-            status = f"recovering: has no state, and waits for a reply from {', '.join(silent)}"
-        else:
-            status = (
-                "cannot recover yet: too few nodes have this cluster's state, so acknowledged "
-                "writes may be lost. If this persists, restore their files, or start all nodes "
-                "with an empty --data-dir"
-            )
-        if not self.has_lost_state or status == self.status:
-            return ""
-        self.status = status
-        return status
+    def expire_requests(self) -> None:
+        """Fails old requests that were never forwarded. Forwarded ones may still take effect."""
+        cutoff = self.raft.node.now() - REQUEST_TIMEOUT
+        while self.new and self.new[0][0] < cutoff:
+            error = RPCError.temporarily_unavailable("no leader")
+            self.raft.reply_to_client(self.new.popleft()[1], error.to_json())
+        while self.forwarded and self.forwarded[0][0] < cutoff:
+            self.forwarded.popleft()
 
 
 class Sessions:
@@ -1060,14 +914,18 @@ class Sessions:
         self.size = 0
         self.evicted_index = 0  # of the last reply that was evicted
 
+    def cached_reply(self, request: Request) -> Body:
+        res, _size, _index = self.replies[request.digest]
+        return res
+
     def apply_once(self, request: Request, index: int, apply: Callable[[Body], Body]) -> Body:
         """Applies the request at a log index, unless it is a copy. Returns the reply's body."""
-        if cached := self.replies.get(request.digest):
-            return cached[0]
+        if request.digest in self.replies:
+            return self.cached_reply(request)
         if request.checked_index < self.evicted_index:
             return RPCError.timeout("too old to know whether it was applied before").to_json()
         res = apply(request.op)
-        size = 280 + (len(encode(res)) if "txn" in res else 0)  # other replies are short
+        size = REPLY_OVERHEAD + (len(encode(res)) if "txn" in res else 0)  # other replies are short
         self.add(request.digest, res, size, index)
         return res
 
@@ -1075,12 +933,131 @@ class Sessions:
         self.replies[digest] = res, size, index
         self.size += size
         while self.size > SESSION_WINDOW:
-            _, (_, evicted_size, self.evicted_index) = self.replies.popitem(last=False)
-            self.size -= evicted_size
+            _digest, oldest = self.replies.popitem(last=False)
+            _res, oldest_size, self.evicted_index = oldest
+            self.size -= oldest_size
 
 
-class SnapshotReader:
-    """Cuts a snapshot into chunks for `SnapshotBuilder`, one at a time. `chunk` is the current one.
+# Snapshots (section 7)
+
+
+class Snapshots:
+    """Compacts a node's log, and saves, sends and installs the snapshots that replace it.
+
+    Taking a snapshot is cheap, because the Map is immutable. All other work is done in slices, one
+    in a tick or for a message, so that the node goes on serving.
+    """
+
+    def __init__(self, raft: Raft) -> None:
+        self.raft = raft
+        # Storage has room for one unfinished snapshot, so at most one of these is set.
+        self.saving: OutgoingSnapshot | None = None
+        self.receiving: IncomingSnapshot | None = None
+        self.garbage: list[TrieNode] = []  # parts of replaced Maps
+
+    def take(self) -> OutgoingSnapshot:
+        raft, index = self.raft, self.raft.last_applied
+        id = [raft.term, raft.leadership.round if raft.leadership else 0]
+        return OutgoingSnapshot(id, index, raft.log[index].term, raft.state_machine, raft.sessions)
+
+    def tick(self) -> None:
+        if self.receiving and self.receiving.last_index <= self.raft.commit_index:
+            self.abort()  # abandoned by its leader, and no longer needed
+        if self.raft.storage:
+            self.save_chunk(self.raft.storage)
+        self.compact_log()
+        for _ in range(GARBAGE_PER_TICK):  # freeing a large Map at once would take a second
+            if self.garbage and type(node := self.garbage.pop()) is list:
+                self.garbage += node
+
+    def abort(self) -> None:
+        """Drops the unfinished snapshot that is being saved or received."""
+        if self.receiving:
+            self.garbage.append(self.receiving.root)
+        self.saving = self.receiving = None
+
+    def save_chunk(self, storage: Storage) -> None:
+        """Saves one chunk of a snapshot. Starts one if the log has outgrown the last one."""
+        log, allowance = self.raft.log, LOG_KEPT + storage.snapshot_size
+        is_due = log.index_at_bytes(self.raft.last_applied, -allowance) > storage.snapshot_index
+        if is_due and not (self.saving or self.receiving):
+            self.saving = self.take()
+        if self.saving:
+            storage.save_chunk(self.saving.chunk)
+            if not self.saving.advance():
+                self.saving = None
+
+    def compact_log(self) -> None:
+        """Discards a slice of the old entries that neither a restart nor a follower needs."""
+        raft, log = self.raft, self.raft.log
+        index = log.index_at_bytes(raft.last_applied, -LOG_KEPT)
+        oldest_kept = log.index_at_bytes(raft.last_applied, -MAX_LOG_KEPT)
+        for follower in raft.leadership.progress.values() if raft.leadership else ():
+            silence = raft.node.now() - follower.acked_sent_at
+            if silence > MAX_TIMEOUT:
+                follower.snapshot = None
+            if follower.snapshot or silence < raft.election_timeout:
+                needed = follower.snapshot.last_index if follower.snapshot else follower.match_index
+                index = min(index, max(needed, oldest_kept))
+        if raft.storage:
+            index = min(index, raft.storage.snapshot_index)
+        log.discard_through(min(index, log.index_at_bytes(log.base, DISCARD_SIZE)))
+
+    # InstallSnapshot (figure 13)
+
+    def start_sending(self, follower: Progress) -> None:
+        follower.snapshot, follower.sent_at = self.take(), -math.inf
+
+    def send_chunk(self, node_id: str, snapshot: OutgoingSnapshot) -> None:
+        timeout = self.raft.election_timeout
+        self.raft.call(node_id, "install_snapshot", **snapshot.chunk, election_timeout=timeout)
+
+    def on_install_snapshot(self, src: str, body: Body) -> None:
+        """Takes a chunk, even from a deposed leader: everything in a snapshot is committed."""
+        raft = self.raft
+        raft.accept_leader(src, body)
+        if body["last_index"] > raft.commit_index:
+            if body["offset"] == 0 and not (self.receiving and self.receiving.id >= body["id"]):
+                self.abort()
+                self.receiving = IncomingSnapshot(body["id"])
+            if self.receiving and self.receiving.expects(body):
+                self.receiving.add(body)
+                if raft.storage:
+                    raft.storage.save_chunk(body)
+                if body["done"]:
+                    raft.adopt_cluster_id(body)
+                    self.install(self.receiving)
+        has_chunk = bool(self.receiving and self.receiving.has(body))
+        chunk = {"id": body["id"], "offset": body["offset"]}
+        raft.respond(src, body, **chunk, wants_next=has_chunk, match_index=raft.commit_index)
+
+    def install(self, snapshot: IncomingSnapshot) -> None:
+        raft = self.raft
+        if raft.log.has(snapshot.last_index, snapshot.last_term):
+            raft.log.discard_through(snapshot.last_index)  # later entries stay
+        else:
+            raft.log = Log(snapshot.last_index, snapshot.last_term)
+        with raft.lock:
+            self.garbage.append(raft.state_machine.map.root)
+            raft.state_machine, raft.sessions = snapshot.state_machine(), snapshot.sessions
+        raft.commit_index = raft.last_applied = snapshot.last_index
+        self.receiving = None
+        raft.note(f"installed a snapshot up to index {snapshot.last_index}")
+
+    def on_install_snapshot_res(self, src: str, body: Body) -> None:
+        """Continues with the next chunk, or with the entries after the snapshot."""
+        follower = self.raft.accept_reply(src, body)
+        if not (follower and follower.snapshot and follower.snapshot.is_at(body)):
+            return
+        follower.sent_at = -math.inf
+        if not (body["wants_next"] and follower.snapshot.advance()):
+            # It has installed the snapshot, or a restart has lost the chunks and it needs another.
+            follower.snapshot = None
+            follower.rewind()
+
+
+class OutgoingSnapshot:
+    """Cuts a snapshot into chunks to save or send, one at a time. `chunk` is the current one.
 
     Two snapshots of the same state can have different chunks, so each has an id: [term, round].
     """
@@ -1105,7 +1082,7 @@ class SnapshotReader:
         chunk: Body = {**self.header, "offset": offset, "replies": [], "items": [], "size": 0}
         for field, value in self.unread:
             chunk[field].append(value)
-            chunk["size"] += 100 + len(repr(value))  # even a short item takes time
+            chunk["size"] += ITEM_OVERHEAD + len(repr(value))
             if chunk["size"] >= CHUNK_SIZE:
                 return {**chunk, "done": False}
         return {**chunk, "done": True}
@@ -1122,7 +1099,7 @@ class SnapshotReader:
         return bool(reply["id"] == self.chunk["id"] and reply["offset"] == self.chunk["offset"])
 
 
-class SnapshotBuilder:
+class IncomingSnapshot:
     """Assembles a snapshot from its chunks, in order. Without any, it is the empty state."""
 
     def __init__(self, id: list[int] | None = None) -> None:
@@ -1150,6 +1127,137 @@ class SnapshotBuilder:
         return Map(Trie(self.root))
 
 
+# Lost, damaged and misplaced files
+
+
+class ClusterId(NamedTuple):
+    """Identifies a log's origin: terms and indexes alone can coincide between two clusters.
+
+    The first leader chooses the id at random. Like an entry, it can be replaced until it commits.
+    """
+
+    id: int = 0  # 0 until the node has heard from a leader
+    is_committed: bool = False
+
+    def rejects(self, body: Body) -> bool:
+        """Whether a message comes from a log that cannot belong to this committed cluster."""
+        id, is_committed = body["cluster"]
+        if not self.is_committed or id in (0, self.id):
+            return False
+        # The follower of a first leader that never committed may still vote, and report its term.
+        return bool(is_committed or not body["type"].endswith("_res"))
+
+
+class HardState(NamedTuple):
+    """The persistent state other than the log (figure 2)."""
+
+    term: int = 0
+    voted_for: str | None = None
+    election_timeout: float = FIRST_TIMEOUT  # so that leader stickiness survives a restart
+    cluster: ClusterId = ClusterId()
+    has_lost_state: bool = False  # see `Recovery`
+    catch_up_position: tuple[int, int] = (0, 0)  # the best log position that `Recovery` found
+
+
+class Recovery:
+    """The state of a node that has no term: either its cluster is new, or it has lost its state.
+
+    Raft assumes that a node never forgets its vote or its log. A wiped disk, a damaged file and a
+    restart in memory all break that assumption. The cure follows Viewstamped Replication (Liskov
+    and Cowling 2012, section 4.3):
+
+    1. The node probes its peers. A nonce proves that a reply is newer than the loss.
+    2. If a majority is blank, and nothing shows that there ever was a log, the cluster is new and
+       may elect its first leader. Otherwise the node does not vote, campaign or acknowledge.
+    3. It waits for *all* peers, since any of them may hold a vote or an acknowledgement that it
+       sent before the loss. Enough of them must have state to overlap with every majority.
+    4. It adopts the highest term, with its vote spent. It votes as if it had the best log among
+       the replies, and does not campaign or count as having state until its own log is as good.
+    5. A leader that is probed forgets the node's progress, and ignores its earlier replies.
+    """
+
+    def __init__(self, raft: Raft, has_lost_state: bool) -> None:
+        self.raft, self.peers = raft, set(raft.node.other_node_ids)
+        self.has_lost_state = has_lost_state  # whether the cluster is known to have had a log
+        self.replies: dict[str, Body] = {}  # the latest from each peer
+        self.blank_peers: set[str] = set()  # those that had no term when they replied
+        self.status = ""  # as last logged
+        # Maelstrom starts the first node last, and mutes a node that sends to one that does not
+        # exist yet. So the others wait until they hear from a peer, or for a while.
+        self.is_first_node = raft.node.node_id == raft.node.node_ids[0]
+        self.probe_at = -math.inf if self.is_first_node else raft.node.now() + FIRST_TIMEOUT
+        self.has_probed = False
+
+    def admits(self, src: str, body: Body) -> bool:
+        """Learns what a peer's message reveals, and returns whether the node may handle it."""
+        if not self.has_probed:
+            self.probe_at = -math.inf
+        if ClusterId(*body["cluster"]).id:  # only a leader creates one
+            self.has_lost_state = True
+        if body["type"] == "request_vote" and src in self.blank_peers:
+            return not self.has_lost_state  # the candidate has seen the blank majority
+        if body["type"] in ("request_vote", "request_vote_res"):
+            return self.may_be_new_cluster()
+        return body["type"] in ("probe", "probe_res")
+
+    def add_reply(self, src: str, reply: Body) -> None:
+        self.replies[src] = reply
+        if reply["has_lost_state"]:
+            self.has_lost_state = True
+        elif reply["term"] == 0:
+            self.blank_peers.add(src)
+
+    def may_be_new_cluster(self) -> bool:
+        return not self.has_lost_state and 1 + len(self.blank_peers) >= self.raft.majority
+
+    def advance(self) -> None:
+        """Probes the peers, and ends the recovery once their replies allow it."""
+        raft = self.raft
+        if self.blank_peers == self.peers and not self.has_lost_state:  # surely a new cluster
+            raft.recovery = None
+            if self.is_first_node:
+                raft.become_candidate()  # there is no leader to wait for, or to disrupt
+        elif self.replies.keys() == self.peers and self.peers_have_the_state():
+            self.rejoin(list(self.replies.values()))
+        elif raft.node.now() >= self.probe_at:
+            self.has_probed, self.probe_at = True, raft.node.now() + RETRY_INTERVAL
+            for node_id in raft.node.other_node_ids:
+                raft.call(node_id, "probe")
+            self.log_status()
+
+    def peers_have_the_state(self) -> bool:
+        """Whether the peers with state overlap with every majority, and are of one cluster."""
+        with_state = sum(reply["has_state"] for reply in self.replies.values())
+        cluster_ids = {ClusterId(*reply["cluster"]).id for reply in self.replies.values()} - {0}
+        return with_state + self.raft.majority > len(self.peers) + 1 and len(cluster_ids) <= 1
+
+    def rejoin(self, replies: list[Body]) -> None:
+        """Assumes the worst about what this node has forgotten, and follows a leader again."""
+        raft = self.raft
+        raft.advance_term(max(reply["term"] for reply in replies))
+        raft.voted_for = raft.node.node_id  # it may have voted in this term already
+        raft.catch_up_position = max(tuple(reply["position"]) for reply in replies)
+        raft.cluster = max(ClusterId(*reply["cluster"]) for reply in replies)
+        raft.become_follower("recovered from its peers")
+        raft.reset_election_deadline()
+
+    def log_status(self) -> None:
+        if silent := sorted(self.peers - self.replies.keys()):
+            status = f"recovering: has no state, and waits for a reply from {', '.join(silent)}"
+        else:
+            status = (
+                "cannot recover yet: too few nodes have this cluster's state, so acknowledged "
+                "writes may be lost. If this persists, restore their files, or start all nodes "
+                "with an empty --data-dir"
+            )
+        if self.has_lost_state and status != self.status:
+            self.status = status
+            self.raft.note(status)
+
+
+# Storage
+
+
 class DamageError(Exception):
     """A node's files do not hold what it wrote."""
 
@@ -1172,7 +1280,7 @@ class Storage:
         # Maelstrom starts nodes in a temporary folder, but leaves $PWD as the user had it.
         self.folder = Path(os.environ.get("PWD", "."), folder).absolute()
 
-    def open(self, node_id: str, node_ids: list[str]) -> tuple[HardState, Log, SnapshotBuilder]:
+    def open(self, node_id: str, node_ids: list[str]) -> tuple[HardState, Log, IncomingSnapshot]:
         """Returns the stored state. Raises DamageError, and then has changed no file."""
         self.owner = [self.FORMAT, node_id, node_ids]
         self.path = self.folder / f"{node_id}.db"
@@ -1185,7 +1293,7 @@ class Storage:
             if self.commits:
                 return self.load()
             self.create()
-            return HardState(), Log(), SnapshotBuilder()
+            return HardState(), Log(), IncomingSnapshot()
 
     def create(self) -> None:
         """Starts an empty database. The counter comes first: a database without it is damaged."""
@@ -1196,7 +1304,7 @@ class Storage:
         for table in ("state", "entry", "chunk"):
             db.execute(f"CREATE TABLE IF NOT EXISTS {table} (id INTEGER PRIMARY KEY, crc, json)")
 
-    def load(self) -> tuple[HardState, Log, SnapshotBuilder]:
+    def load(self) -> tuple[HardState, Log, IncomingSnapshot]:
         try:
             # Read-only, because closing any other connection would rewrite a damaged file.
             uri = f"{self.path.as_uri()}?mode=ro"
@@ -1209,7 +1317,7 @@ class Storage:
                 raise  # the data may be intact
             raise DamageError(" ".join(str(error).split())) from None
 
-    def read_state(self, db: sqlite3.Connection) -> tuple[HardState, Log, SnapshotBuilder]:
+    def read_state(self, db: sqlite3.Connection) -> tuple[HardState, Log, IncomingSnapshot]:
         if db.execute("PRAGMA integrity_check").fetchone() != ("ok",):
             raise DamageError("it fails SQLite's integrity check")
         state = self.get(db, "state", 0)
@@ -1222,7 +1330,7 @@ class Storage:
             )
         self.commits = state["commits"]
         self.snapshot_slot, self.snapshot_chunks, self.snapshot_size = state["snapshot"]
-        snapshot = SnapshotBuilder()
+        snapshot = IncomingSnapshot()
         for offset in range(self.snapshot_chunks):
             snapshot.add(self.get(db, "chunk", 2 * offset + self.snapshot_slot))
         self.snapshot_index = snapshot.last_index
@@ -1490,7 +1598,7 @@ def parse_request(msg: Message) -> Request:
 def check_structure(field: str, value: Any) -> None:
     """Raises error 12 unless a field of a request may hold this list or object."""
     if field == "key":
-        raise RPCError.malformed_request(f"a key must be a string or a number: {value!r:.100}")
+        raise RPCError.malformed_request(f"a key cannot be a list or an object: {value!r:.100}")
     if field == "txn" and not (type(value) is list and len(value) <= MAX_TXN_LENGTH):
         text = f"txn must be a list of at most {MAX_TXN_LENGTH:,} operations, not {value!r:.100}"
         raise RPCError.malformed_request(text)
@@ -1501,7 +1609,7 @@ def check_structure(field: str, value: Any) -> None:
             case ["r" | "w" | "append", key, _] if type(key) not in CONTAINERS:
                 pass
             case _:
-                text = 'expected ["r", "w" or "append", a string or a number, a value]'
+                text = 'expected ["r", "w" or "append", a scalar key, a value]'
                 raise RPCError.malformed_request(f"{text}, not {micro_op!r:.100}")
 
 

@@ -289,7 +289,8 @@ def a_follower_commits_only_entries_that_match() -> str:
 group("Safety")
 
 
-@rule("5.4.1", "theirs >= self.voting_position()", "True", SAME_ENTRIES,
+@rule("5.4.1", "theirs >= max(self.log.position, self.catch_up_position)",
+      "True", SAME_ENTRIES,
       plain=("and theirs >= ours", ""))  # fmt: skip
 def votes_go_to_a_log_that_is_up_to_date() -> str:
     """The voter denies its vote if its own log is more up-to-date than that of the candidate.
@@ -305,7 +306,8 @@ def votes_go_to_a_log_that_is_up_to_date() -> str:
     return "cut n3, write n1, heal, cut n1, elect n3, read n3"
 
 
-@rule("5.4.1", "theirs >= self.voting_position()", "theirs[1] >= self.log.last_index",
+@rule("5.4.1", "theirs >= max(self.log.position, self.catch_up_position)",
+      "theirs[1] >= self.log.last_index",
       SAME_ENTRIES,
       plain=("and theirs >= ours", "and theirs[1] >= ours[1]"))  # fmt: skip
 def a_later_last_term_wins_over_a_longer_log() -> str:
@@ -485,7 +487,7 @@ def a_snapshot_also_tells_which_requests_are_done() -> str:
     )
 
 
-@rule("7", 'if body["last_index"] > self.commit_index:', "if True:", SAME_ENTRIES,
+@rule("7", 'if body["last_index"] > raft.commit_index:', "if True:", SAME_ENTRIES,
       "read x=1, but x was 2")  # fmt: skip
 def an_old_snapshot_is_ignored() -> str:
     """If instead the follower receives a snapshot that describes a prefix of its log (due to
@@ -513,7 +515,7 @@ def an_old_snapshot_is_ignored() -> str:
 group("Pre-votes, leases, and the errors of Maelstrom")
 
 
-@rule("thesis 9.6", 'campaign = self.role == "pre-candidate"', "campaign = True", ONE_LEADER,
+@rule("thesis 9.6", 'counts = self.role == "pre-candidate"', "counts = True", ONE_LEADER,
       elected=False, pre_votes=True)  # fmt: skip
 def granted_pre_votes_are_no_votes() -> str:
     """In the Pre-Vote algorithm, a candidate only increments its term if it first learns from a
@@ -556,7 +558,7 @@ def a_follower_keeps_its_promise() -> str:
     return "cut n1 n3, wait 0.4, cut n1, campaign n3, wait_for_leader, write n3, read n1"
 
 
-@rule("thesis 6.4.1", "LEASE = 0.9", "LEASE = 2", LINEARIZABLE, has_clock=True)
+@rule("thesis 6.4.1", "LEASE_FRACTION = 0.9", "LEASE_FRACTION = 2", LINEARIZABLE, has_clock=True)
 def a_lease_is_shorter_than_a_promise() -> str:
     """(...) extend its lease to [the time at which it sent its heartbeats] + election timeout /
     clock drift bound, since the followers shouldn't time out before then.
@@ -573,7 +575,7 @@ def a_lease_is_shorter_than_a_promise() -> str:
     return "cut n1, wait_for_leader, write n2, read n1"
 
 
-@rule("thesis 6.4.1", "max(follower.acked_sent_at, sent_at)", "self.node.now()", LINEARIZABLE,
+@rule("thesis 6.4.1", "echo.round, echo.sent_at", "echo.round, self.node.now()", LINEARIZABLE,
       has_clock=True)  # fmt: skip
 def a_lease_counts_from_when_the_message_was_sent() -> str:
     """(...) extend its lease to [the time at which it sent its heartbeats] + election timeout /
@@ -613,7 +615,8 @@ def a_candidate_keeps_its_promise() -> str:
     return "cut n1 n3, wait 0.25, cut n1, wait_for_leader, write n2, read n1"
 
 
-@rule("thesis 6.4.1", "self.node.now() + self.timeout if self.term else -math.inf", "-math.inf",
+@rule("thesis 6.4.1", "self.node.now() + self.election_timeout if self.term else -math.inf",
+      "-math.inf",
       LINEARIZABLE,
       has_clock=True)  # fmt: skip
 def a_restarted_server_keeps_its_promise() -> str:
@@ -635,8 +638,8 @@ def a_restarted_server_keeps_its_promise() -> str:
     )
 
 
-@rule("Maelstrom's protocol", "self.forwarded_requests.popleft()",
-      "self.reply(self.forwarded_requests.popleft()[1], RPCError(11, '').to_json())",
+@rule("Maelstrom's protocol", "self.forwarded.popleft()",
+      "self.raft.reply_to_client(self.forwarded.popleft()[1], RPCError(11, '').to_json())",
       LINEARIZABLE, "read x=1, but its write had failed")  # fmt: skip
 def a_request_that_was_passed_on_has_not_failed() -> str:
     """A definite error means that the requested operation definitely did not (and never will)

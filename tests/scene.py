@@ -442,7 +442,7 @@ class RaftScene(Scene):
         World.deliver(self)  # a leader sends new entries at once
 
     def start(self, *node_ids: str) -> None:
-        with patch.object(self.module.Raft, "advance_recovery"):
+        with patch.object(self.module.Recovery, "advance"):
             super().start(*node_ids)
 
     def _ask(self, node_id: str, body: Body, client: str) -> None:
@@ -452,7 +452,7 @@ class RaftScene(Scene):
 
     def request(self, node_id: str, body: Body, client: str = "c1") -> int:
         if self.late and body["type"] == "write":
-            self.time += raft.BATCH_INTERVAL * raft.MIN_TIMEOUT  # so that the entry is sent at once
+            self.time += raft.BATCH_FRACTION * raft.MIN_TIMEOUT  # so that the entry is sent at once
         return super().request(node_id, body, client)
 
     def retry(self, node_id: str) -> None:
@@ -486,8 +486,8 @@ class RaftScene(Scene):
         server = self.rafts[node_id]
         server.storage.snapshot_size = 0
         with patch.multiple(self.module, LOG_KEPT=0, MAX_LOG_KEPT=0):
-            self.nodes[node_id]._turn(server.save_snapshot, server.storage)
-            self.nodes[node_id]._turn(server.compact_log)
+            self.nodes[node_id]._turn(server.snapshots.save_chunk, server.storage)
+            self.nodes[node_id]._turn(server.snapshots.compact_log)
 
     def campaign(self, node_id: str) -> None:
         """Lets this node ask for votes in the next term; first for pre-votes if they are told.
@@ -506,20 +506,20 @@ class RaftScene(Scene):
     def elect(self, node_id: str) -> None:
         """Lets this node campaign. The requests that were passed on before are not sent again."""
         for server in self.rafts.values():
-            server.forwarded_requests.clear()
+            server.forwarder.forwarded.clear()
         super().elect(node_id)
 
     def beat(self, node_id: str) -> None:
         """Lets this leader send its next heartbeats."""
-        self.time += self.rafts[node_id].timeout / 2
+        self.time += self.rafts[node_id].election_timeout / 2
         self.nodes[node_id]._turn(lambda: None)
         self.deliver()
 
     def settle(self) -> None:
         """Waits. The leader gets open requests again, but not answered ones: no step tells them."""
         for server in self.rafts.values():
-            forwarded = server.forwarded_requests
-            server.forwarded_requests = deque(r for r in forwarded if r[1].client in self.asking)
+            forwarded = server.forwarder.forwarded
+            server.forwarder.forwarded = deque(r for r in forwarded if r[1].client in self.asking)
         self.wait()
 
     def _view(self, node_id: str) -> View:

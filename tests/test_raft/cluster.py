@@ -10,7 +10,7 @@ from typing import Any
 from world import World
 
 from node import Body
-from raft import Entry, Map, Raft, Request, Sessions, SnapshotReader, Storage, parse_request
+from raft import Echo, Entry, Map, OutgoingSnapshot, Raft, Request, Sessions, Storage, parse_request
 
 READ = {"type": "read", "key": 1}
 WRITE_OK = {"type": "write_ok"}
@@ -38,7 +38,7 @@ def terms(raft: Raft) -> list[int]:
 
 def chunks(index: int, term: int, items: dict[Any, Any], round: int = 1) -> list[Body]:
     """Returns the chunks of a snapshot of these items, taken after this entry."""
-    reader = SnapshotReader([term, round], index, term, Map(items), Sessions())
+    reader = OutgoingSnapshot([term, round], index, term, Map(items), Sessions())
     result = [reader.chunk]
     while reader.advance():
         result.append(reader.chunk)
@@ -146,12 +146,14 @@ class Single(Cluster):
     def message(self, type: str, /, **fields: Any) -> Body:
         """Returns the body of a peer's message, with typical values for the missing fields.
 
-        A reply echoes the node's latest message, unless `sent_at`, `round` or `leader_term` differ.
+        A reply echoes the node's latest message, unless `nonce`, `leader_term`, `round` or
+        `sent_at` say otherwise.
         """
         raft, sent_at = self.raft, fields.pop("sent_at", self.time)
         round = fields.pop("round", raft.leadership.round - 1 if raft.leadership else 1)
-        echo = [fields.pop("leader_term", raft.term), round, sent_at]
-        vote = {"pre_vote": False, "echo": [raft.nonce, sent_at], "cluster": [0, False]}
+        nonce, term = fields.pop("nonce", raft.nonce), fields.pop("leader_term", raft.term)
+        echo = Echo(nonce, term, round, sent_at)
+        vote = {"pre_vote": False, "cluster": [0, False]}
         typical: dict[str, Body] = {
             "request_vote": {**vote, "last_log_index": 0, "last_log_term": 0},
             "request_vote_res": {**vote, "granted": True},
@@ -160,15 +162,14 @@ class Single(Cluster):
                 "prev_log_term": 0,
                 "entries": [],
                 "leader_commit": 0,
-                "timeout": 0.3,
+                "election_timeout": 0.3,
                 "backlog": 0,
             },
             "append_entries_res": {"success": True, "match_index": 0},
-            "install_snapshot": {"timeout": 0.3},
-            "install_snapshot_res": {"success": True, "match_index": 0},
+            "install_snapshot": {"election_timeout": 0.3},
+            "install_snapshot_res": {"wants_next": True, "match_index": 0},
             "probe": {"term": 0, "cluster": [0, False]},
             "probe_res": {
-                "echo": raft.nonce,
                 "position": [0, 0],
                 "has_state": True,
                 "has_lost_state": False,

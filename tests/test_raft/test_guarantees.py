@@ -397,7 +397,7 @@ def test_snapshots_do_not_stall_the_node(
         for _ in range(len(cluster.mail)):
             cluster.step()
         if "restarts" in fault and value == 40:
-            assert cluster.rafts["n2"].receiving
+            assert cluster.rafts["n2"].snapshots.receiving
             cluster.start("n2" if fault == "follower restarts" else "n0")
     cluster.advance(3)
     first, *others = contents(cluster)

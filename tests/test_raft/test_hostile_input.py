@@ -12,8 +12,8 @@ from raft import MAX_NESTING
 
 from .cluster import Cluster
 
-KEY = "a key must be a string or a number"
-TXN = r'expected \["r", "w" or "append", a string or a number, a value\]'
+KEY = "a key cannot be a list or an object"
+TXN = r'expected \["r", "w" or "append", a scalar key, a value\]'
 MISSING = "the field '{}' is missing"
 FIELDS = "type must be a string and msg_id an integer"
 DEEP = "nested over 100 levels deep"

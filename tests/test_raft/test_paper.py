@@ -89,7 +89,7 @@ def test_5_2_a_server_remains_a_follower_while_it_hears_a_leader() -> None:
 def test_5_2_a_server_that_has_voted_does_not_campaign_for_an_election_timeout() -> None:
     """Even if it has just asked for pre-votes."""
     node = Single("n1")
-    node.hear("n2", "append_entries", term=1, timeout=1.0)
+    node.hear("n2", "append_entries", term=1, election_timeout=1.0)
     node.until(lambda: node.raft.role == "pre-candidate")
     node.time = node.raft.election_deadline - 0.01
     assert node.hear("n2", "request_vote", term=1)["granted"]
@@ -141,13 +141,12 @@ def test_5_2_a_candidate_that_does_not_win_starts_a_new_election() -> None:
     assert node.raft.term == 2
 
 
-def test_5_2_votes_that_come_after_the_election_timeout_do_not_count() -> None:
-    """The candidate was suspended. As a leader, it would take that for a slow round trip."""
+def test_5_2_a_suspended_candidate_does_not_take_its_pause_for_a_round_trip() -> None:
     node = Single()
     node.hear("n1", "request_vote_res", pre_vote=True)
     sent, node.time = node.time, node.time + 5  # no timer runs
     node.hear("n1", "request_vote_res", sent_at=sent)
-    assert (node.raft.role, node.raft.timeout) == ("candidate", 0.3)
+    assert node.raft.election_timeout == 0.3
 
 
 def test_5_2_election_timeouts_are_random() -> None:
@@ -297,23 +296,23 @@ def test_5_6_the_election_timeout_follows_a_network_that_becomes_faster() -> Non
     node = Single()
     node.elect("n1")
     assert node.raft.leadership
-    node.raft.timeout = node.raft.leadership.round_trip = 4.0
+    node.raft.election_timeout = node.raft.leadership.round_trip = 4.0
     for _ in range(60):
         node.hear("n1", "append_entries_res", match_index=1)
-        node.advance(node.raft.timeout / 3)
-    assert node.raft.role == "leader" and node.raft.timeout == 0.5
+        node.advance(node.raft.election_timeout / 3)
+    assert node.raft.role == "leader" and node.raft.election_timeout == 0.5
 
 
 def test_5_6_the_election_timeout_is_not_for_the_quickest_follower_but_for_a_majority() -> None:
     node = Single(size=5)
     node.elect("n1", "n2")
     assert node.raft.leadership
-    node.raft.timeout = node.raft.leadership.round_trip = 4.0
+    node.raft.election_timeout = node.raft.leadership.round_trip = 4.0
     for _ in range(60):
         node.hear("n1", "append_entries_res", match_index=1)
         node.hear("n2", "append_entries_res", match_index=1, sent_at=node.time - 1)
         node.advance(1)
-    assert node.raft.role == "leader" and node.raft.timeout == 4
+    assert node.raft.role == "leader" and node.raft.election_timeout == 4
 
 
 def test_5_3_late_answers_do_not_keep_entries_back() -> None:
@@ -399,15 +398,15 @@ def test_5_6_the_election_timeout_is_longer_than_a_round_trip() -> None:
     node = Single()
     node.advance(0.5)
     node.hear("n1", "request_vote_res", pre_vote=True, sent_at=0)
-    assert node.raft.timeout == 1.5
+    assert node.raft.election_timeout == 1.5
     node.hear("n1", "request_vote_res", sent_at=-99, granted=False)
-    assert node.raft.timeout == 10
+    assert node.raft.election_timeout == 10
 
 
 def test_5_6_a_quick_answer_also_shortens_the_wait_that_has_begun() -> None:
     node = Single()
     node.hear("n1", "request_vote_res", pre_vote=True, granted=False)
-    assert node.raft.timeout == 0.3 and node.raft.election_deadline <= 0.6
+    assert node.raft.election_timeout == 0.3 and node.raft.election_deadline <= 0.6
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -685,7 +684,7 @@ def test_a_leader_refuses_requests_while_many_wait_and_tells_its_followers(body:
     node.advance(0.2)
     assert node.messages_to("n1")[-1]["backlog"] == 3
     node.hear("n1", "append_entries_res", match_index=node.raft.log.last_index)
-    assert node.raft.backlog == 0
+    assert node.raft.forwarder.backlog() == 0
 
 
 @pytest.mark.usefixtures("small_backlog")
@@ -726,7 +725,7 @@ def test_6_4_with_a_lease_a_read_needs_no_messages() -> None:
     node = Single(lease_reads=True)
     node.elect("n1")
     node.hear("n1", "append_entries_res", match_index=1)
-    node.hear("n1", "append_entries_res", sent_at=-9)  # an older answer, which was overtaken
+    node.hear("n1", "append_entries_res", round=1, sent_at=-9)  # a reply that was overtaken
     node.advance(0.26)
     assert node.answer(node.request("n0", READ))
 
@@ -804,7 +803,7 @@ def test_6_4_reads_are_quick_even_if_the_votes_came_slowly() -> None:
         cluster.step()
     cluster.advance(0.9, delivering=False)
     cluster.deliver()
-    assert cluster.leader() == "n0" and cluster.rafts["n0"].timeout > 2
+    assert cluster.leader() == "n0" and cluster.rafts["n0"].election_timeout > 2
     for _ in range(20):
         assert cluster.ask("n0", READ)["code"] == 20
         cluster.advance(0.5)
@@ -812,8 +811,8 @@ def test_6_4_reads_are_quick_even_if_the_votes_came_slowly() -> None:
 
 def test_6_4_a_follower_waits_as_long_as_its_present_leader_says() -> None:
     node = Single("n1")
-    node.hear("n0", "append_entries", term=1, timeout=10.0)
-    node.hear("n2", "append_entries", term=2, timeout=0.3)
+    node.hear("n0", "append_entries", term=1, election_timeout=10.0)
+    node.hear("n2", "append_entries", term=2, election_timeout=0.3)
     node.until(lambda: node.raft.role == "pre-candidate", seconds=0.7)
     assert node.hear("n0", "request_vote", term=3)["granted"]
 

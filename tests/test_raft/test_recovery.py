@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from .cluster import READ, WRITE_OK, Cluster, Single, entries, write
+from .cluster import READ, WRITE_OK, Cluster, Single, entries, terms, write
 
 NO_CLUSTER = [0, False]
 
@@ -51,14 +51,14 @@ def test_1_replies_to_an_earlier_incarnation_are_ignored() -> None:
     old_nonce = node.raft.nonce
     node.start("n1")
     for peer in ("n0", "n2"):
-        node.hear(peer, "probe_res", term=3, echo=old_nonce)
+        node.hear(peer, "probe_res", term=3, nonce=old_nonce)
     assert node.raft.recovery
 
 
 def test_1_votes_for_an_earlier_incarnation_are_ignored() -> None:
     node = Single()
     node.hear("n1", "request_vote_res", pre_vote=True)
-    node.hear("n1", "request_vote_res", echo=[node.raft.nonce + 1, node.time])
+    node.hear("n1", "request_vote_res", nonce=node.raft.nonce + 1)
     assert node.raft.role == "candidate"
 
 
@@ -91,6 +91,15 @@ def test_2_a_blank_node_does_not_vote_for_a_peer_that_has_state() -> None:
     assert types_sent(node) == {"probe"}
 
 
+def test_2_a_peer_that_lost_its_state_is_not_blank() -> None:
+    node = Single("n1", is_blank=True)
+    for peer in ("n0", "n2"):
+        fields = {"has_state": False, "has_lost_state": peer == "n0", "cluster": NO_CLUSTER}
+        node.hear(peer, "probe_res", term=0, **fields)
+    node.advance(5)
+    assert types_sent(node) == {"probe"}
+
+
 def test_2_a_new_cluster_starts_with_a_bare_majority() -> None:
     cluster = Cluster(5)
     cluster.cut("n0")
@@ -102,7 +111,8 @@ def test_2_a_new_cluster_starts_with_a_bare_majority() -> None:
     assert cluster.values() == [7] * 5
 
 
-def test_2_a_first_leader_that_never_committed_rejoins() -> None:
+@pytest.mark.parametrize("successor_fails", [False, True])
+def test_2_a_first_leader_that_never_committed_has_lost_nothing(successor_fails: bool) -> None:
     cluster = Cluster()
     while not cluster.leader():
         cluster.step()
@@ -110,9 +120,21 @@ def test_2_a_first_leader_that_never_committed_rejoins() -> None:
     cluster.request("n0", write("lost"))
     cluster.advance(3)
     cluster.ask("n1", write(7))
+    cluster.advance(1)
     cluster.cuts.clear()
-    cluster.advance(2)
-    assert cluster.values() == [7, 7, 7]
+    if successor_fails:
+        cluster.cut(cluster.leader())
+    cluster.advance(3)
+    assert cluster.values() == [7, 7, 7] and "recovering" not in cluster.log_of("n0")
+
+
+@pytest.mark.parametrize("type", ["request_vote", "append_entries"])
+def test_2_a_committed_node_ignores_requests_from_another_uncommitted_log(type: str) -> None:
+    node = Single("n1")
+    node.hear("n0", "append_entries", term=1, entries=entries(1))
+    node.advance(0.3)
+    node.hear("n2", type, term=2, last_log_term=1, last_log_index=9, cluster=[6, False])
+    assert (node.raft.term, terms(node.raft)) == (1, [1])
 
 
 def test_2_an_uncommitted_log_is_replaced_by_that_of_another_first_leader() -> None:

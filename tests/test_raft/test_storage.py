@@ -92,7 +92,7 @@ def append(
         "prev_log_term": previous[1],
         "entries": [Entry(term, request(write(value, f"k{value % 3}"))) for value in values],
         "leader_commit": previous[0],
-        "timeout": timeout,
+        "election_timeout": timeout,
     }
 
 
@@ -234,8 +234,8 @@ def test_the_log_and_the_sessions_are_bounded_in_bytes(
         cluster.request("n0", {"type": "txn", "txn": [["r", 1, None]]}, f"c{number}")
         cluster.advance(0.05)
     server = cluster.rafts["n0"]
-    assert server.log.offsets[-1] - server.log.offsets[0] < 100_000
-    assert len(json.dumps(server.take_snapshot().chunk)) < 30_000
+    assert server.log.byte_counts[-1] - server.log.byte_counts[0] < 100_000
+    assert len(json.dumps(server.snapshots.take().chunk)) < 30_000
 
 
 # Processes

@@ -21,8 +21,8 @@ FORMS = {
     "request_vote_res": ({"vote_granted"}, {"granted", "pre_vote", "echo", "cluster"}),
     "append_entries": (
         {"leader_id", "prev_log_index", "prev_log_term", "entries", "leader_commit"},
-        {"prev_log_index", "prev_log_term", "entries", "leader_commit", "echo", "timeout",
-         "backlog", "cluster"},
+        {"prev_log_index", "prev_log_term", "entries", "leader_commit", "echo", "backlog",
+         "election_timeout", "cluster"},
     ),
     "append_entries_res": ({"success"},),  # and any others, such as match_index
 }  # fmt: skip
