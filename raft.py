@@ -10,23 +10,26 @@ The rest is what a real store needs as well: `Forwarder` and `Sessions` for clie
 and Ousterhout, "In Search of an Understandable Consensus Algorithm"), "thesis" to Ongaro's.
 
 Guarantees:
-1. No request can take the cluster down. A request or a stored value may have 100 kB of JSON, a
-   transaction 1,000 operations, and a reply 500 kB. Beyond that, the reply is a definite error.
-2. Retries and pipelining are safe. A write, cas or txn that its client sends again with the same
-   msg_id, to any node, takes effect once and gets the original reply. This holds within the session
-   window: the last 8 MB of replies, or about 28,000 writes. Error 11 describes only one attempt.
+1. No request can take the cluster down. A request or a stored value may have 100 kB of ASCII JSON
+   and 100 levels, a key 64 bits if it is an integer, a transaction 1,000 operations, and a reply
+   500 kB. Beyond that, the reply is a definite error. A line that cannot be parsed is skipped.
+2. Retries and pipelining are safe. A write, cas or txn that its client sends again, unchanged and
+   to any node, takes effect once and gets the original reply. This holds within the session window:
+   the last 8 MB of replies to all clients, or 28,000 writes. Error 11 describes only one attempt.
 3. Values compare as JSON: true is not 1, but 1 equals 1.0.
 4. Safety does not depend on clocks, and a node that is cut off from the majority serves no read.
    (With --lease-reads, no clock may run more than 10% faster than another, or be suspended.)
 5. Damage is detected. A damaged file, or one from another cluster, is never served or replicated.
-6. A node that lost its state repairs itself from its peers, all of which must be reachable once.
-   Damaged files are set aside. If a majority lost its state, the cluster refuses to serve.
+6. A node that lost its state repairs itself from its peers, which must all be reachable for that.
+   Damaged files are set aside. If too many lost their state, the cluster refuses to serve.
 7. Snapshots do not stall the node: they are saved and sent in slices.
 
-Some losses cannot be detected. (a) A majority has no state at all, and hears from nobody else; a
-node that never heard from the cluster counts as one. (b) A single-node cluster had all its files
-deleted or replaced, or a majority had them replaced. (c) A node's files were all replaced by an
-older copy, or by a copy from before a cluster's first commit.
+Some losses cannot be detected:
+- A majority has no state at all, and hears from nobody else. A node that never heard from the
+  cluster counts as one. So does a single-node cluster whose files were all deleted.
+- A majority, or a single-node cluster, has the files of one other cluster. A node that has not yet
+  seen a commit counts towards that majority.
+- A node's files were all replaced by an older copy, or by those of a cluster without a commit.
 
 The set of nodes is fixed, and all data must fit in memory.
 """
@@ -58,6 +61,7 @@ MAX_VALUE_SIZE = 100_000
 MAX_REPLY_SIZE = 500_000
 MAX_TXN_LENGTH = 1_000
 MAX_NESTING = 100  # levels of lists and objects; Python's json module fails near 1,000
+MAX_INTEGER_KEY = 2**64  # larger ones could all be given the same hash
 MAX_BACKLOG = 1_000  # requests that may wait; more would delay heartbeats
 
 
@@ -359,6 +363,7 @@ class Raft(Server):
         self.recovery = None if self.term else Recovery(self, saved.has_lost_state)
         self.catch_up_position = saved.catch_up_position  # (0, 0) unless it ever lost its log
         self.cluster = saved.cluster
+        self.foreign_peers: set[str] = set()  # those that have been logged
 
     def init(self) -> None:
         self.majority = majority(1 + len(self.node.other_node_ids))
@@ -796,6 +801,9 @@ class Raft(Server):
         is_leader = body["type"] in ("append_entries", "install_snapshot")
         if is_leader and ClusterId(*body["cluster"]).is_committed:
             self.discard_state(f"its log is not from the cluster that {src} leads")
+        elif src not in self.foreign_peers:
+            self.foreign_peers.add(src)
+            self.note(f"ignoring {src}, whose log is not from this node's cluster")
 
     def on_probe(self, src: str, body: Body) -> None:
         """Describes this node to a peer without state. A leader forgets what that peer had."""
@@ -807,7 +815,7 @@ class Raft(Server):
         self.respond(
             src,
             body,
-            position=max(self.log.position, self.catch_up_position),
+            position=self.log.position,
             has_state=not self.recovery and self.log.position >= self.catch_up_position,
             has_lost_state=self.hard_state().has_lost_state,
         )
@@ -1170,9 +1178,11 @@ class Recovery:
     2. If a majority is blank, and nothing shows that there ever was a log, the cluster is new and
        may elect its first leader. Otherwise the node does not vote, campaign or acknowledge.
     3. It waits for *all* peers, since any of them may hold a vote or an acknowledgement that it
-       sent before the loss. Enough of them must have state to overlap with every majority.
+       sent before the loss. Once all have replied, none of those can still commit an entry. So it
+       probes a second time, to learn what is committed. Enough of these replies must come from
+       peers with state to overlap with every majority.
     4. It adopts the highest term, with its vote spent. It votes as if it had the best log among
-       the replies, and does not campaign or count as having state until its own log is as good.
+       those peers, and does not campaign or count as having state until its own log is as good.
     5. A leader that is probed forgets the node's progress, and ignores its earlier replies.
     """
 
@@ -1181,6 +1191,8 @@ class Recovery:
         self.has_lost_state = has_lost_state  # whether the cluster is known to have had a log
         self.replies: dict[str, Body] = {}  # the latest from each peer
         self.blank_peers: set[str] = set()  # those that had no term when they replied
+        self.is_second_round = False
+        self.highest_term = 0  # of both rounds
         self.status = ""  # as last logged
         # Maelstrom starts the first node last, and mutes a node that sends to one that does not
         # exist yet. So the others wait until they hear from a peer, or for a while.
@@ -1202,6 +1214,7 @@ class Recovery:
 
     def add_reply(self, src: str, reply: Body) -> None:
         self.replies[src] = reply
+        self.highest_term = max(self.highest_term, reply["term"])
         if reply["has_lost_state"]:
             self.has_lost_state = True
         elif reply["term"] == 0:
@@ -1217,27 +1230,39 @@ class Recovery:
             raft.recovery = None
             if self.is_first_node:
                 raft.become_candidate()  # there is no leader to wait for, or to disrupt
+        elif self.replies.keys() == self.peers and not self.is_second_round:
+            self.is_second_round, self.replies = True, {}
+            raft.nonce = raft.node.random.getrandbits(48)
+            self.probe()
         elif self.replies.keys() == self.peers and self.peers_have_the_state():
-            self.rejoin(list(self.replies.values()))
+            self.rejoin()
         elif raft.node.now() >= self.probe_at:
-            self.has_probed, self.probe_at = True, raft.node.now() + RETRY_INTERVAL
-            for node_id in raft.node.other_node_ids:
-                raft.call(node_id, "probe")
+            self.probe()
             self.log_status()
+
+    def probe(self) -> None:
+        self.has_probed, self.probe_at = True, self.raft.node.now() + RETRY_INTERVAL
+        for node_id in self.raft.node.other_node_ids:
+            self.raft.call(node_id, "probe")
 
     def peers_have_the_state(self) -> bool:
         """Whether the peers with state overlap with every majority, and are of one cluster."""
         with_state = sum(reply["has_state"] for reply in self.replies.values())
-        cluster_ids = {ClusterId(*reply["cluster"]).id for reply in self.replies.values()} - {0}
-        return with_state + self.raft.majority > len(self.peers) + 1 and len(cluster_ids) <= 1
+        overlaps = with_state + self.raft.majority > len(self.peers) + 1
+        return overlaps and len(self.committed_clusters()) <= 1
 
-    def rejoin(self, replies: list[Body]) -> None:
+    def committed_clusters(self) -> set[ClusterId]:
+        clusters = (ClusterId(*reply["cluster"]) for reply in self.replies.values())
+        return {cluster for cluster in clusters if cluster.is_committed}
+
+    def rejoin(self) -> None:
         """Assumes the worst about what this node has forgotten, and follows a leader again."""
         raft = self.raft
-        raft.advance_term(max(reply["term"] for reply in replies))
+        raft.advance_term(self.highest_term)
         raft.voted_for = raft.node.node_id  # it may have voted in this term already
-        raft.catch_up_position = max(tuple(reply["position"]) for reply in replies)
-        raft.cluster = max(ClusterId(*reply["cluster"]) for reply in replies)
+        with_state = (reply for reply in self.replies.values() if reply["has_state"])
+        raft.catch_up_position = max(tuple(reply["position"]) for reply in with_state)
+        raft.cluster = min(self.committed_clusters(), default=ClusterId())
         raft.become_follower("recovered from its peers")
         raft.reset_election_deadline()
 
@@ -1275,6 +1300,8 @@ class Storage:
     """
 
     FORMAT = 11  # version of the tables
+    TABLES = ("chunk", "entry", "state")
+    COLUMNS = "(id INTEGER PRIMARY KEY, crc, json)"
 
     def __init__(self, folder: str) -> None:
         # Maelstrom starts nodes in a temporary folder, but leaves $PWD as the user had it.
@@ -1282,7 +1309,7 @@ class Storage:
 
     def open(self, node_id: str, node_ids: list[str]) -> tuple[HardState, Log, IncomingSnapshot]:
         """Returns the stored state. Raises DamageError, and then has changed no file."""
-        self.owner = [self.FORMAT, node_id, node_ids]
+        self.setup = [self.FORMAT, node_ids]
         self.path = self.folder / f"{node_id}.db"
         self.counter_path = self.folder / f"{node_id}.commits"
         self.db: sqlite3.Connection | None = None
@@ -1301,8 +1328,8 @@ class Storage:
         self.snapshot_slot = self.snapshot_chunks = self.snapshot_index = self.snapshot_size = 0
         self.write_counter(sync=True)
         db = self.connect()
-        for table in ("state", "entry", "chunk"):
-            db.execute(f"CREATE TABLE IF NOT EXISTS {table} (id INTEGER PRIMARY KEY, crc, json)")
+        for table in self.TABLES:
+            db.execute(f"CREATE TABLE IF NOT EXISTS {table} {self.COLUMNS}")
 
     def load(self) -> tuple[HardState, Log, IncomingSnapshot]:
         try:
@@ -1320,14 +1347,19 @@ class Storage:
     def read_state(self, db: sqlite3.Connection) -> tuple[HardState, Log, IncomingSnapshot]:
         if db.execute("PRAGMA integrity_check").fetchone() != ("ok",):
             raise DamageError("it fails SQLite's integrity check")
+        schema = sorted(db.execute("SELECT CAST(sql AS TEXT) FROM sqlite_master"), key=str)
+        if schema != [(f"CREATE TABLE {table} {self.COLUMNS}",) for table in self.TABLES]:
+            raise DamageError("its schema has changed")
         state = self.get(db, "state", 0)
         if state["commits"] < self.commits:
             raise DamageError(f"it has only {state['commits']} of {self.commits} commits")
-        if state["owner"] != self.owner:
+        if state["setup"] != self.setup:
             raise SystemExit(
-                f"{self.path} was written for [format, node, nodes] {state['owner']}, not for "
-                f"{self.owner}. Give all nodes an empty --data-dir."
+                f"{self.path} was written for [format, nodes] {state['setup']}, not for "
+                f"{self.setup}. Run the same nodes as before, or use another --data-dir."
             )
+        if state["file"] != self.path.name:
+            raise DamageError(f"it is a copy of {state['file']}")
         self.commits = state["commits"]
         self.snapshot_slot, self.snapshot_chunks, self.snapshot_size = state["snapshot"]
         snapshot = IncomingSnapshot()
@@ -1364,7 +1396,8 @@ class Storage:
             self.db.execute("DELETE FROM entry WHERE id <= ?", (log.base,))
             self.commits += 1
             state = {
-                "owner": self.owner,
+                "setup": self.setup,
+                "file": self.path.name,
                 "commits": self.commits,
                 "hard_state": hard_state,
                 "last_index": log.last_index,
@@ -1582,8 +1615,12 @@ def parse_request(msg: Message) -> Request:
         if field not in body:
             raise RPCError.malformed_request(f"the field '{field}' is missing")
         op[field] = body[field]
-        if field == "txn" or type(op[field]) in CONTAINERS:
-            check_structure(field, op[field])
+        if type(op[field]) in CONTAINERS:
+            check_extent(field, op[field])
+    if op["type"] == "txn":
+        check_txn(op["txn"])
+    else:
+        check_key(op["key"])
     if op["type"] == "read":  # the most common request is neither logged nor cached
         size, digest = len(f"{client}{op['key']}"), ""
     else:
@@ -1595,29 +1632,36 @@ def parse_request(msg: Message) -> Request:
     return Request(client, op, size, digest)
 
 
-def check_structure(field: str, value: Any) -> None:
-    """Raises error 12 unless a field of a request may hold this list or object."""
-    if field == "key":
-        raise RPCError.malformed_request(f"a key cannot be a list or an object: {value!r:.100}")
-    if field == "txn" and not (type(value) is list and len(value) <= MAX_TXN_LENGTH):
-        text = f"txn must be a list of at most {MAX_TXN_LENGTH:,} operations, not {value!r:.100}"
+def check_extent(field: str, value: Any) -> None:
+    """Rejects a list or an object that is too deep or too large, without reading all of it."""
+    level, items = [value], 0
+    for _ in range(MAX_NESTING):
+        items += sum(map(len, level))
+        if items > MAX_REQUEST_SIZE:
+            raise RPCError.malformed_request(f"'{field}' has over {MAX_REQUEST_SIZE:,} bytes")
+        parts = chain.from_iterable(each.values() if type(each) is dict else each for each in level)
+        if not (level := [part for part in parts if type(part) in CONTAINERS]):
+            return
+    raise RPCError.malformed_request(f"'{field}' is nested over {MAX_NESTING} levels deep")
+
+
+def check_key(key: Any) -> None:
+    if type(key) in CONTAINERS or (type(key) is int and abs(key) >= MAX_INTEGER_KEY):
+        text = f"a key cannot be a list, an object or an integer of over 64 bits: {key!r:.100}"
         raise RPCError.malformed_request(text)
-    if is_nested_deeper(value, MAX_NESTING):
-        raise RPCError.malformed_request(f"'{field}' is nested over {MAX_NESTING} levels deep")
-    for micro_op in value if field == "txn" else ():
+
+
+def check_txn(txn: Any) -> None:
+    if type(txn) is not list or len(txn) > MAX_TXN_LENGTH:
+        text = f"txn must be a list of at most {MAX_TXN_LENGTH:,} operations, not {txn!r:.100}"
+        raise RPCError.malformed_request(text)
+    for micro_op in txn:
         match micro_op:
-            case ["r" | "w" | "append", key, _] if type(key) not in CONTAINERS:
-                pass
+            case ["r" | "w" | "append", key, _]:
+                check_key(key)
             case _:
-                text = 'expected ["r", "w" or "append", a scalar key, a value]'
-                raise RPCError.malformed_request(f"{text}, not {micro_op!r:.100}")
-
-
-def is_nested_deeper(value: Any, levels: int) -> bool:
-    """Whether a list or an object has more levels than this."""
-    parts = value.values() if type(value) is dict else value
-    containers = (part for part in parts if type(part) in CONTAINERS)
-    return levels == 0 or any(is_nested_deeper(part, levels - 1) for part in containers)
+                text = f'expected ["r", "w" or "append", key, value], not {micro_op!r:.100}'
+                raise RPCError.malformed_request(text)
 
 
 def configure_gc() -> None:

@@ -62,7 +62,7 @@ class InProcessNode(VirtualNode):
     @property
     def next_due(self) -> float:
         """Time of the node's next timer, on the world's clock."""
-        return self.due - self.skew
+        return self.due - self.skew + (1e-9 if self.skew else 0)  # never early by a rounding error
 
 
 class World:

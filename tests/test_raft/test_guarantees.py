@@ -39,6 +39,8 @@ LARGE = "x" * 90_000
 OVER_A_BOUND = {
     "request": (write("x" * 100_000), 12),
     "key": ({"type": "read", "key": "x" * 100_001}, 12),
+    "items": (write([[]] * 100_001), 12),
+    "integer key": (txn(["w", 9 * (2**61 - 1), 1]), 12),
     "txn length": (txn(*[["r", 2, None]] * 1_001), 12),
     "value": (txn(["w", 2, 1], ["append", 1, LARGE]), 14),
     "reply": (txn(["w", 2, 1], *[["r", 1, None]] * 999), 14),
@@ -287,6 +289,25 @@ def test_damage_is_detected_in_every_table(
         storage.db.execute(f"UPDATE {table} SET json = CAST(replace(json, '1', '2') AS BLOB)")
     with pytest.raises(Ended, match=f"of the table {table} is missing or has a wrong checksum"):
         cluster.start("n0")
+
+
+def test_damage_is_detected_in_the_schema(tmp_path: Path) -> None:
+    """Without its primary key, a table would keep old rows with valid checksums."""
+    started(1, tmp_path).close("n0")
+    path = tmp_path / "n0.db"
+    column = b"chunk (id INTEGER PRIMAR"
+    path.write_bytes(path.read_bytes().replace(column + b"Y", column + b"X"))
+    with pytest.raises(Ended, match="is damaged"):
+        Cluster(1, tmp_path)
+
+
+def test_damage_is_detected_in_files_from_another_node(tmp_path: Path) -> None:
+    cluster = started(folder=tmp_path)
+    cluster.close("n1")
+    for path in [*tmp_path.glob("n2.*")]:
+        shutil.copy(path, tmp_path / path.name.replace("n2", "n1"))
+    cluster.start("n1")
+    assert "it is a copy of n2.db" in cluster.log_of("n1")
 
 
 @pytest.mark.parametrize("suffix", ["db", "db-wal", "commits"])

@@ -12,8 +12,8 @@ from raft import MAX_NESTING
 
 from .cluster import Cluster
 
-KEY = "a key cannot be a list or an object"
-TXN = r'expected \["r", "w" or "append", a scalar key, a value\]'
+KEY = "a key cannot be a list, an object"
+TXN = r'expected \["r", "w" or "append", key, value\]'
 MISSING = "the field '{}' is missing"
 FIELDS = "type must be a string and msg_id an integer"
 DEEP = "nested over 100 levels deep"
@@ -35,7 +35,7 @@ REQUESTS = {
     '"type": "txn"': MISSING.format("txn"),
     '"type": "read", "key": [1]': KEY,
     '"type": "write", "key": {"a": 1}, "value": 1': KEY,
-    '"type": "txn", "txn": [["w", [1], 1]]': TXN,
+    '"type": "txn", "txn": [["w", [1], 1]]': KEY,
     '"type": "txn", "txn": 5': "txn must be a list of at most 1,000 operations, not 5",
     '"type": "txn", "txn": [["r", 1]]': TXN,
     '"type": "txn", "txn": [["fly", 1, 2]]': TXN,

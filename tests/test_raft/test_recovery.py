@@ -19,9 +19,15 @@ def wiped(size: int = 3, folder: Path | None = None) -> Single:
     return node
 
 
+def finish_first_round(node: Single, term: int = 0) -> Single:
+    for peer in node.nodes["n1"].other_node_ids:
+        node.hear(peer, "probe_res", term=term)
+    return node
+
+
 def recovered(folder: Path | None = None) -> Single:
     """Returns n1 after its peers have replied. The best log ends with entry 2 of term 3."""
-    node = wiped(folder=folder)
+    node = finish_first_round(wiped(folder=folder))
     node.hear("n0", "probe_res", term=3, position=[3, 2])
     node.hear("n2", "probe_res", term=4, position=[2, 9])
     assert not node.raft.recovery
@@ -50,7 +56,7 @@ def test_1_replies_to_an_earlier_incarnation_are_ignored() -> None:
     node = wiped()
     old_nonce = node.raft.nonce
     node.start("n1")
-    for peer in ("n0", "n2"):
+    for peer in ("n0", "n2") * 2:
         node.hear(peer, "probe_res", term=3, nonce=old_nonce)
     assert node.raft.recovery
 
@@ -149,8 +155,29 @@ def test_2_an_uncommitted_log_is_replaced_by_that_of_another_first_leader() -> N
 # Step 3: all peers, and enough of them with state
 
 
-def test_3_a_majority_of_replies_is_not_enough() -> None:
+def test_3_only_replies_to_a_second_round_show_what_is_committed() -> None:
+    """During the first round, a leader may commit with an old acknowledgement, and be wiped too."""
+    node = wiped()
+    first_nonce = node.raft.nonce
+    finish_first_round(node, term=9)
+    for peer in ("n0", "n2"):
+        node.hear(peer, "probe_res", term=3, nonce=first_nonce)
+    assert node.raft.recovery
+    for peer in ("n0", "n2"):
+        node.hear(peer, "probe_res", term=3, position=[3, 5])
+    assert (node.raft.term, node.raft.catch_up_position) == (9, (3, 5))
+
+
+def test_3_the_second_round_waits_for_all_peers() -> None:
     node = wiped(5)
+    first_nonce = node.raft.nonce
+    for peer in ("n0", "n2", "n3"):
+        node.hear(peer, "probe_res", term=3)
+    assert node.raft.nonce == first_nonce
+
+
+def test_3_a_majority_of_replies_is_not_enough() -> None:
+    node = finish_first_round(wiped(5))
     for peer in ("n0", "n2", "n3"):
         node.hear(peer, "probe_res", term=3)
     assert node.raft.recovery
@@ -160,7 +187,7 @@ def test_3_a_majority_of_replies_is_not_enough() -> None:
 
 @pytest.mark.parametrize(("size", "needed"), [(2, 1), (3, 2), (4, 2), (5, 3)])
 def test_3_the_peers_with_state_must_overlap_with_every_majority(size: int, needed: int) -> None:
-    node = wiped(size)
+    node = finish_first_round(wiped(size))
     peers = node.nodes["n1"].other_node_ids
     for number, peer in enumerate(peers):
         node.hear(peer, "probe_res", term=3, has_state=number < needed - 1)
@@ -170,10 +197,12 @@ def test_3_the_peers_with_state_must_overlap_with_every_majority(size: int, need
 
 
 def test_3_a_peer_with_another_clusters_log_does_not_count() -> None:
-    node = wiped()
+    node = finish_first_round(wiped())
     node.hear("n0", "probe_res", term=3)
     node.hear("n2", "probe_res", term=3, cluster=[99, True])
     assert node.raft.recovery
+    node.hear("n2", "probe_res", term=3, cluster=[99, False])  # from a first leader that failed
+    assert not node.raft.recovery
 
 
 # Step 4: assume the worst
@@ -210,8 +239,7 @@ def test_4_the_node_does_not_campaign_until_it_has_caught_up() -> None:
 
 def test_4_the_node_has_no_state_for_others_until_it_has_caught_up() -> None:
     node = recovered()
-    reply = node.hear("n2", "probe")
-    assert (reply["has_state"], reply["position"]) == (False, [3, 2])
+    assert not node.hear("n2", "probe")["has_state"]
     node.hear("n0", "append_entries", term=5, entries=entries(3, 3))
     assert node.hear("n2", "probe")["has_state"]
 

@@ -259,12 +259,6 @@ def used_by_another_node(folder: Path) -> object:
     return Member(folder)  # it lives as long as the test holds it
 
 
-def copied_from_another_node(folder: Path) -> None:
-    Single("n2", folder=folder).close("n2")
-    for path in [*folder.iterdir()]:
-        path.rename(folder / path.name.replace("n2", "n1"))
-
-
 def written_for_other_nodes(folder: Path) -> None:
     start(folder, "n1", "n7")
 
@@ -282,7 +276,6 @@ def broken_link(folder: Path) -> None:
     ("make", "problem"),
     [
         (used_by_another_node, "cannot be used: database is locked"),
-        (copied_from_another_node, "was written for"),
         (written_for_other_nodes, "was written for"),
         (not_a_folder, "File exists"),
         (broken_link, "unable to open"),
