@@ -214,7 +214,7 @@ ENTRY_OVERHEAD = 1_000  # of a log entry, in addition to its JSON
 REPLY_OVERHEAD = 280  # of a cached reply
 ITEM_OVERHEAD = 100  # of an item in a snapshot
 MESSAGE_SIZE = 1_000_000  # of the entries in one message
-CHUNK_SIZE = 150_000  # of one slice of a snapshot
+CHUNK_SIZE = 100_000  # of one slice of a snapshot
 LOG_KEPT = 10_000_000  # applied entries that stay in the log, for followers that fall behind
 MAX_LOG_KEPT = 200_000_000  # the same while a follower is catching up
 DISCARD_SIZE = 5_000_000  # entries that one tick discards
@@ -653,11 +653,10 @@ class Raft(Server):
     def advance_state_machine(self) -> None:
         """Applies committed entries. The leader that appended an entry replies to its client."""
         deadline = self.node.now() + TIME_SLICE
-        while self.last_applied < self.commit_index:
+        for term, request in self.log.between(self.last_applied + 1, self.commit_index):
             if self.node.now() > deadline:
                 return self.continue_later()
             self.last_applied += 1
-            term, request = self.log[self.last_applied]
             if request:
                 res = self.sessions.apply_once(request, self.last_applied, self.apply)
                 if self.leadership and term == self.term:
@@ -1381,6 +1380,7 @@ class Storage:
         db.execute("PRAGMA synchronous = full")
         db.execute("BEGIN IMMEDIATE")  # fails now if the file is not writable
         self.saved: object = None  # what the last commit wrote
+        self.saved_base = 0
         return db
 
     def save(self, hard_state: HardState, log: Log) -> None:
@@ -1393,7 +1393,8 @@ class Storage:
         with self.exit_on_error():
             first = log.saved_index + 1
             self.put("entry", enumerate(log.between(first, log.last_index), first))
-            self.db.execute("DELETE FROM entry WHERE id <= ?", (log.base,))
+            if log.base != self.saved_base:
+                self.db.execute("DELETE FROM entry WHERE id <= ?", (log.base,))
             self.commits += 1
             state = {
                 "setup": self.setup,
@@ -1406,7 +1407,7 @@ class Storage:
             self.put("state", [(0, state)])
             self.db.commit()
             self.write_counter(sync=self.commits == 1)  # 0 must mean that there is no state
-        self.saved, log.saved_index = summary, log.last_index
+        self.saved, self.saved_base, log.saved_index = summary, log.base, log.last_index
 
     def save_chunk(self, chunk: Body) -> None:
         """Writes a chunk of a new snapshot. With its last chunk, it replaces the old snapshot."""

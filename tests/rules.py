@@ -181,8 +181,8 @@ def a_leader_steps_down_in_a_later_term() -> str:
 group("The log")
 
 
-@rule("5.3", "self.last_applied < self.commit_index", "self.last_applied < self.log.last_index",
-      SAME_ENTRIES,
+@rule("5.3", "(self.last_applied + 1, self.commit_index)",
+      "(self.last_applied + 1, self.log.last_index)", SAME_ENTRIES,
       plain=("self.last_applied < self.commit_index", "self.last_applied < self.last_log_index"),
       size=5)  # fmt: skip
 def only_committed_entries_are_applied() -> str:

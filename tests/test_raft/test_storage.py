@@ -203,7 +203,7 @@ def test_entries_are_stored_if_the_same_turn_discards_others(
     assert member.restarted().memory() == member.memory()
 
 
-@pytest.mark.parametrize("statement", ["DELETE", "REPLACE", "COMMIT"])
+@pytest.mark.parametrize("statement", ["REPLACE INTO entry", "REPLACE INTO state", "COMMIT"])
 def test_if_the_disk_is_full_the_node_exits_and_acknowledges_nothing(
     tmp_path: Path, statement: str
 ) -> None:
