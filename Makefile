@@ -1,4 +1,4 @@
-# Only `test` and `check` need packages; the first call installs them into .venv.
+# Only `test`, `check` and `expected` need packages; the first call installs them into .venv.
 #
 #   ARGS='...'          more arguments for the command: make test ARGS='-k launcher -x'
 #   PYTHON=python3.12   the Python to use, 3.10 or newer
@@ -10,7 +10,7 @@ INSTALLED = .venv/installed
 RELEASE = https://github.com/jepsen-io/maelstrom/releases/download/v0.2.4/maelstrom.tar.bz2
 SHA256 = 301ec71d6b12af0d765edb413f5cf5aa1046b5609bd4e31376a0b549548e5799
 
-.PHONY: help run test check why soak bench maelstrom clean
+.PHONY: help run test check expected why soak bench maelstrom clean
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "make %-10s %s\n", $$1, $$2 }' Makefile
@@ -25,6 +25,9 @@ test: $(INSTALLED)  ## run the tests
 check: $(INSTALLED)  ## run ruff and mypy --strict
 	.venv/bin/ruff check
 	.venv/bin/mypy --strict
+
+expected: $(INSTALLED)  ## update the expected output of the seeded runs
+	UPDATE_EXPECTED=1 .venv/bin/python -m pytest -n 3 -k test_expected_output
 
 why:  ## write a page for each rule of Raft, with a run that fails without it
 	PYTHONPATH=.:tests:tests/nodes $(PYTHON) tests/why.py

@@ -31,7 +31,7 @@ def make(folder: Path, *words: str) -> str:
 
 def test_make_lists_its_targets(tmp_path: Path) -> None:
     targets = [line.split()[1] for line in make(tmp_path).splitlines()]
-    expected = "help run test check why soak bench maelstrom clean"
+    expected = "help run test check expected why soak bench maelstrom clean"
     assert targets == expected.split()
 
 

@@ -11,8 +11,9 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
+from cases import BUGGY, CORRECT, FIVE, PARTITIONS
 from chatter import WORDS
-from simulated import findings, problems, simulate
+from simulated import problems, simulate
 from terminal import ENVIRONMENT, ROOT, runnable
 from workbench.explain import explain
 from workbench.explain.judgement import judge_run
@@ -21,59 +22,11 @@ from workbench.judge.verdict import get
 from workbench.run.record import Record
 from workbench.run.workloads import description
 
-FIVE = "--node-count 5 --time-limit 10 --rate 20 --latency 10"
-ALONE = f"{FIVE} --node-count 1 --concurrency 5"
-READ_COMMITTED = f"{FIVE} --consistency-models read-committed"
-PARTITIONS = "--nemesis partition --nemesis-interval 2"
-CORRECT = [  # workload, node, options
-    ("echo", "echo.py", FIVE),
-    ("lin-kv", "lin_kv_proxy.py", FIVE),
-    ("lin-kv", "tutorial.py", FIVE),
-    ("unique-ids", "unique_ids.py", FIVE),
-    ("broadcast", "broadcast.py", FIVE),
-    ("g-set", "g_set.py", FIVE),
-    ("g-counter", "pn_counter.py", FIVE),
-    ("g-counter", "counter.py", FIVE),
-    ("pn-counter", "pn_counter.py", FIVE),
-    ("kafka", "kafka.py", FIVE),
-    ("txn-list-append", "txn.py", ALONE),
-    ("txn-rw-register", "txn.py", f"{READ_COMMITTED} --availability total"),
-]
-FAULTY = [  # workload, node, fault, options, a part of the reason
-    ("echo", "echo.py", "late", FIVE, "but an echo must be the same as its request"),
-    ("lin-kv", "lin_kv_proxy.py", "seq-kv", FIVE, "but key 0 held "),
-    ("unique-ids", "unique_ids.py", "duplicate", FIVE, "is not unique: process "),
-    ("broadcast", "broadcast.py", "no-gossip", FIVE, "nodes never exchange a message, and use"),
-    ("broadcast", "broadcast.py", "no-retry", f"{FIVE} {PARTITIONS}", " is missing: process "),
-    ("g-set", "g_set.py", "no-merge", FIVE, " is missing: process "),
-    ("g-counter", "pn_counter.py", "twice", FIVE, "The acknowledged adds sum to "),
-    ("g-counter", "counter.py", "blind", FIVE, "The acknowledged adds sum to "),
-    ("pn-counter", "pn_counter.py", "no-merge", FIVE, "The acknowledged adds sum to "),
-    ("kafka", "kafka.py", "lose", FIVE, "; it skips "),  # the place of the lost message
-    ("kafka", "kafka.py", "reuse", FIVE, "inconsistent-offsets: offset "),
-    ("kafka", "kafka.py", "skip", FIVE, "int-poll-skip: process "),
-    ("txn-list-append", "txn.py", "dirty", ALONE, "it has G1a"),
-    ("txn-list-append", "txn.py", "lost", ALONE, "incompatible-order"),
-    ("txn-list-append", "txn.py", "stale", ALONE, "G-single-item-realtime"),
-    ("txn-rw-register", "txn.py", "dirty", READ_COMMITTED, "not read-committed: it has G1a"),
-    ("txn-rw-register", "txn.py", "stale", ALONE, "G-single-item-realtime"),
-]
-
 
 def operated(folder: Path, workload: str, node: str, words: str) -> Record:
     run = simulate(folder, ROOT / "tests" / "nodes" / node, f"-w {workload} {words}")
     assert not problems(run)
     return run
-
-
-@pytest.mark.parametrize("faults", ["", PARTITIONS])
-@pytest.mark.parametrize(("workload", "node", "words"), CORRECT)
-def test_a_correct_node_is_valid(
-    workload: str, node: str, words: str, faults: str, tmp_path: Path
-) -> None:
-    run = operated(tmp_path, workload, node, f"{words} {faults}")
-    verdict = judge_run(run)
-    assert verdict.valid is True and not verdict.why and not verdict.warnings
 
 
 @pytest.mark.parametrize(("workload", "node", "words"), CORRECT)
@@ -96,19 +49,9 @@ def test_the_page_of_a_workload_shows_each_request_and_reply(
     assert seen and fields(re.findall(r'^    ({"type".*)', page, re.MULTILINE)) == seen
 
 
-@pytest.mark.parametrize(("workload", "node", "fault", "words", "why"), FAULTY)
-def test_the_checker_finds_the_fault(
-    workload: str, node: str, fault: str, words: str, why: str, tmp_path: Path
-) -> None:
-    run = operated(tmp_path, workload, node, f"{words} -- {fault}")
-    verdict = judge_run(run)
-    assert verdict.valid is False
-    assert any(why in text for text in [*verdict.why[:1], *findings(run)])
-
-
 @pytest.mark.parametrize(
     ("workload", "node", "fault", "words"),
-    [*((*case[:2], "", case[2]) for case in CORRECT), *(case[:4] for case in FAULTY)],
+    [*((*case[:2], "", case[2]) for case in CORRECT), *BUGGY],
 )
 def test_harmless_messages_are_not_blamed(
     workload: str, node: str, fault: str, words: str, tmp_path: Path
