@@ -22,7 +22,8 @@ run:  ## run three nodes under partitions for ten seconds
 test: $(INSTALLED)  ## run the tests
 	.venv/bin/python -m pytest -n 3 --dist worksteal $(ARGS)
 
-check: $(INSTALLED)  ## run ruff and mypy --strict
+check: $(INSTALLED)  ## check formatting, lints and types
+	.venv/bin/ruff format --check
 	.venv/bin/ruff check
 	.venv/bin/mypy --strict
 
@@ -30,13 +31,13 @@ expected: $(INSTALLED)  ## update the expected output of the seeded runs
 	UPDATE_EXPECTED=1 .venv/bin/python -m pytest -n 3 -k test_expected_output
 
 why:  ## write a page for each rule of Raft, with a run that fails without it
-	PYTHONPATH=.:tests:tests/nodes $(PYTHON) tests/why.py
+	PYTHONPATH=.:tests:tests/nodes $(PYTHON) -m tools.why.pages
 
 soak:  ## simulate many runs with faults, on all cores: make soak SEEDS=10000
-	PYTHONHASHSEED=0 PYTHONPATH=.:tests $(PYTHON) -m soak --seeds $(SEEDS) $(ARGS)
+	PYTHONHASHSEED=0 PYTHONPATH=.:tests $(PYTHON) -m tools.soak --seeds $(SEEDS) $(ARGS)
 
 bench:  ## measure throughput, latency and CPU: make bench ARGS='--against HEAD~5'
-	PYTHONPATH=. $(PYTHON) tests/bench.py $(ARGS)
+	PYTHONPATH=.:tests $(PYTHON) -m tools.bench $(ARGS)
 
 maelstrom:  ## install the real Maelstrom in .maelstrom/ (it needs java)
 	mkdir -p .maelstrom

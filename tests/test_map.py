@@ -68,13 +68,28 @@ def test_an_unknown_operation_is_error_10() -> None:
 def test_a_transaction_reads_and_writes_in_its_order() -> None:
     first = [5]
     state, done = Map({1: "a", 2: first}).apply(
-        txn(["r", 1, None], ["w", 1, "b"], ["r", 1, None], ["append", 2, 6], ["append", 3, 7],
-            ["r", 2, None], ["r", 4, None])
-    )  # fmt: skip
-    assert done == {"type": "txn_ok", "txn": [
-        ["r", 1, "a"], ["w", 1, "b"], ["r", 1, "b"], ["append", 2, 6], ["append", 3, 7],
-        ["r", 2, [5, 6]], ["r", 4, None],
-    ]}  # fmt: skip
+        txn(
+            ["r", 1, None],
+            ["w", 1, "b"],
+            ["r", 1, None],
+            ["append", 2, 6],
+            ["append", 3, 7],
+            ["r", 2, None],
+            ["r", 4, None],
+        )
+    )
+    assert done == {
+        "type": "txn_ok",
+        "txn": [
+            ["r", 1, "a"],
+            ["w", 1, "b"],
+            ["r", 1, "b"],
+            ["append", 2, 6],
+            ["append", 3, 7],
+            ["r", 2, [5, 6]],
+            ["r", 4, None],
+        ],
+    }
     assert state.map == {1: "b", 2: [5, 6], 3: [7]}
     assert first == [5]  # it may also be in an entry of the log
 

@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from workbench.run.nodes.virtual_node import Ended
-from world import InProcessNode, World
 
 from node import Body, Message, Node, RPCError
+from tools.world import InProcessNode, World
+from workbench.run.virtual_node import Ended
 
 ROOT = Path(__file__).resolve().parents[1]
 INIT = {"type": "init", "node_id": "n1", "node_ids": ["n1"]}
@@ -59,10 +59,18 @@ def fail(error: BaseException) -> Callable[..., None]:
 
 
 CODES = {
-    "timeout": 0, "node_not_found": 1, "not_supported": 10, "temporarily_unavailable": 11,
-    "malformed_request": 12, "crash": 13, "abort": 14, "key_does_not_exist": 20,
-    "key_already_exists": 21, "precondition_failed": 22, "txn_conflict": 30,
-}  # fmt: skip
+    "timeout": 0,
+    "node_not_found": 1,
+    "not_supported": 10,
+    "temporarily_unavailable": 11,
+    "malformed_request": 12,
+    "crash": 13,
+    "abort": 14,
+    "key_does_not_exist": 20,
+    "key_already_exists": 21,
+    "precondition_failed": 22,
+    "txn_conflict": 30,
+}
 
 
 @pytest.mark.parametrize("name", CODES)
@@ -83,8 +91,10 @@ def test_init_may_come_again_but_not_another_one() -> None:
     assert world.call("n1", init | {"node_id": "n2"})["code"] == 12
 
 
-@pytest.mark.parametrize("fields", [{"node_id": None}, {"node_ids": None}, {"node_ids": ["n2"]},
-                                    {"node_id": 1, "node_ids": [1]}])  # fmt: skip
+@pytest.mark.parametrize(
+    "fields",
+    [{"node_id": None}, {"node_ids": None}, {"node_ids": ["n2"]}, {"node_id": 1, "node_ids": [1]}],
+)
 def test_a_malformed_init_is_no_init(fields: Body) -> None:
     world, node = lone(init=False)
     world.request("n1", INIT | fields)
@@ -169,9 +179,14 @@ def test_a_line_that_is_no_message_is_logged_and_the_others_are_handled() -> Non
     world, node = lone()
     good, other = line(type="x", msg_id=7), line(type="x", msg_id=8)
     bad = {
-        b"{": "Expecting", b"[1]": "object", b'{"src":"c1"}': "body", b"1e999": "range",
-        b'"a': "Unterminated", b"1,2": "one object", good + b"," + other: "one object",
-    }  # fmt: skip
+        b"{": "Expecting",
+        b"[1]": "object",
+        b'{"src":"c1"}': "body",
+        b"1e999": "range",
+        b'"a': "Unterminated",
+        b"1,2": "one object",
+        good + b"," + other: "one object",
+    }
     for text, why in bad.items():
         node.log_lines.clear()
         node.read(b"\n".join([text, good, b"", b'b"']))  # lines do not run together
@@ -347,8 +362,13 @@ def test_a_delay_that_is_no_finite_number_is_refused() -> None:
 def test_an_rpc_calls_back_once_and_its_time_out_costs_nothing() -> None:
     world, node = lone("n2")
     outcomes: list[object] = []
-    node.rpc("n2", {"type": "ping"}, lambda msg: outcomes.append(msg["body"]["type"]), 1.0,
-             lambda: outcomes.append("late"))  # fmt: skip
+    node.rpc(
+        "n2",
+        {"type": "ping"},
+        lambda msg: outcomes.append(msg["body"]["type"]),
+        1.0,
+        lambda: outcomes.append("late"),
+    )
     world.advance(0.5)
     turns = node.turns
     world.advance(10.0)
@@ -375,8 +395,12 @@ def test_an_rpc_calls_on_error_instead_with_an_error() -> None:
     replies: list[str] = []
     errors: list[int] = []
     node.rpc("n2", {"type": "pong"}, lambda msg: replies.append(msg["body"]["type"]))
-    node.rpc("n2", {"type": "pong"}, fail(SystemExit()),
-             on_error=lambda msg: errors.append(msg["body"]["code"]))  # fmt: skip
+    node.rpc(
+        "n2",
+        {"type": "pong"},
+        fail(SystemExit()),
+        on_error=lambda msg: errors.append(msg["body"]["code"]),
+    )
     world.advance(0)
     assert (replies, errors) == (["error"], [10])
 
@@ -434,9 +458,12 @@ class Peer:
         start += "signal.alarm(60)\n"  # so a test that waits in vain fails, and does not hang
         program = f"{start}{program}\nnode.main()"
         self.process = subprocess.Popen(
-            [sys.executable, "-c", program], env={**os.environ, "PYTHONPATH": str(ROOT)},
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self.stderr,
-        )  # fmt: skip
+            [sys.executable, "-c", program],
+            env={**os.environ, "PYTHONPATH": str(ROOT)},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=self.stderr,
+        )
 
     def send(self, *lines: bytes, end: bytes = b"\n") -> None:
         """Sends lines in one write."""
@@ -472,9 +499,11 @@ def running(program: str) -> Iterator[Peer]:
 
 
 def test_stdout_is_for_messages_alone_from_main_on() -> None:
-    peer = Peer('node = Node()\nprint("early")\nlogging.basicConfig(stream=sys.stdout)\n'
-                'node.on("x", lambda msg: (print("hello"), logging.warning("logged"), '
-                'subprocess.run(["echo", "child"]), node.reply(msg, {})))')  # fmt: skip
+    peer = Peer(
+        'node = Node()\nprint("early")\nlogging.basicConfig(stream=sys.stdout)\n'
+        'node.on("x", lambda msg: (print("hello"), logging.warning("logged"), '
+        'subprocess.run(["echo", "child"]), node.reply(msg, {})))'
+    )
     assert peer.process.stdout and peer.process.stdout.readline() == b"early\n"
     peer.send(line(**INIT, msg_id=1), line(type="x", msg_id=2))
     assert [peer.body()["in_reply_to"] for _ in range(2)] == [1, 2]
@@ -533,8 +562,10 @@ def test_sync_rpc_waits_in_blocking_handlers_several_at_once() -> None:
     with running(f"ask = {ask}\nnode.on('x', ask, blocking=True)\nnode.on('hang', ask)") as peer:
         peer.send(*[line(**{"type": "x", "msg_id": number, "for": 60}) for number in (10, 11)])
         first, second = peer.body()["msg_id"], peer.body()["msg_id"]
-        peer.send(line("n2", type="yes", in_reply_to=first),
-                  line("n2", type="error", code=22, text="no", in_reply_to=second))  # fmt: skip
+        peer.send(
+            line("n2", type="yes", in_reply_to=first),
+            line("n2", type="error", code=22, text="no", in_reply_to=second),
+        )
         answers = [peer.body(), peer.body()]
         assert {body["in_reply_to"] for body in answers} == {10, 11}
         assert sorted(body["type"] for body in answers) == ["error", "yes"]

@@ -177,10 +177,17 @@ class Raft:
             if len(votes) >= majority(len(self.node.node_ids)):  # (5.2)
                 self.become_leader()
 
-        self.node.brpc({
-            "type": "request_vote", "term": term, "candidate_id": self.node.node_id,
-            "last_log_index": self.last_log_index, "last_log_term": self.log[-1]["term"],
-        }, on_vote, ELECTION_TIMEOUT)  # fmt: skip
+        self.node.brpc(
+            {
+                "type": "request_vote",
+                "term": term,
+                "candidate_id": self.node.node_id,
+                "last_log_index": self.last_log_index,
+                "last_log_term": self.log[-1]["term"],
+            },
+            on_vote,
+            ELECTION_TIMEOUT,
+        )
 
     def on_request_vote(self, msg: Message) -> None:
         """A candidate asks for this node's vote."""
@@ -228,11 +235,20 @@ class Raft:
             else:  # Next, an earlier entry (5.3). Not `-= 1`: two refusals may be of one entry.
                 self.next_index[node_id] = next_index - 1
 
-        self.node.rpc(node_id, {
-            "type": "append_entries", "term": term, "leader_id": self.node.node_id,
-            "prev_log_index": next_index - 1, "prev_log_term": self.log[next_index - 1]["term"],
-            "entries": entries, "leader_commit": self.commit_index,
-        }, on_answer, ELECTION_TIMEOUT)  # fmt: skip
+        self.node.rpc(
+            node_id,
+            {
+                "type": "append_entries",
+                "term": term,
+                "leader_id": self.node.node_id,
+                "prev_log_index": next_index - 1,
+                "prev_log_term": self.log[next_index - 1]["term"],
+                "entries": entries,
+                "leader_commit": self.commit_index,
+            },
+            on_answer,
+            ELECTION_TIMEOUT,
+        )
 
     def on_append_entries(self, msg: Message) -> None:
         """A leader sends entries or, as a heartbeat, none."""

@@ -1,5 +1,5 @@
 """Tests of raft.py. `cluster` has their fixtures."""
 
-from .cluster import READ, Cluster, Single, write
+from tools.cluster import READ, Cluster, Single, write
 
 __all__ = ["READ", "Cluster", "Single", "write"]

@@ -10,13 +10,12 @@ from random import Random
 from typing import Any
 
 import pytest
-from workbench.run.nodes.virtual_node import Ended
 
 import raft
 from node import Body, Message, encode
 from raft import Map
-
-from .cluster import READ, WRITE_OK, Cluster, write
+from tools.cluster import READ, WRITE_OK, Cluster, write
+from workbench.run.virtual_node import Ended
 
 
 def txn(*micro_ops: list[Any]) -> Body:

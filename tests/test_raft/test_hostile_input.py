@@ -9,8 +9,7 @@ from random import Random
 from typing import Any
 
 from raft import MAX_NESTING
-
-from .cluster import Cluster
+from tools.cluster import Cluster
 
 KEY = "a key cannot be a list, an object"
 TXN = r'expected \["r", "w" or "append", key, value\]'
@@ -54,14 +53,26 @@ REQUESTS = {
     f'"type": "write", "key": 1, "value": {json.dumps(nested(MAX_NESTING + 1))}': DEEP,
 }
 NO_REQUESTS = [
-    "", "{", "[]", "7", "null", '"text"', "\0", "{}" * 9, "[" * 9999, '{"src": "c1"}',
-    '{"src": "c1", "body": 5}', '{"src": 5, "body": {"type": "read", "msg_id": 1}}',
+    "",
+    "{",
+    "[]",
+    "7",
+    "null",
+    '"text"',
+    "\0",
+    "{}" * 9,
+    "[" * 9999,
+    '{"src": "c1"}',
+    '{"src": "c1", "body": 5}',
+    '{"src": 5, "body": {"type": "read", "msg_id": 1}}',
     '{"src": "c1", "body": {"type": "read", "msg_id": [1]}}',
     '{"src": "c1", "body": {"type": "write", "key": 1, "value": 1}}',  # it has no msg_id
     '{"src": "c1", "body": {"type": "read_ok", "in_reply_to": {}, "msg_id": 1}}',
-    *(f'{{"src": "c1", "body": {{"type": "write", "key": 1, "value": {value}, "msg_id": 1}}}}'
-      for value in ("1e999", "NaN", "9" * 5000)),
-]  # fmt: skip
+    *(
+        f'{{"src": "c1", "body": {{"type": "write", "key": 1, "value": {value}, "msg_id": 1}}}}'
+        for value in ("1e999", "NaN", "9" * 5000)
+    ),
+]
 
 
 def test_ten_thousand_hostile_lines_end_no_node_and_each_request_is_told_why(

@@ -6,9 +6,10 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-import why
-from rules import RULES, Rule
-from scene import Scene, Step
+
+from tools.why import pages as why
+from tools.why.rules import RULES, Rule
+from tools.why.scenario import Scene, Step
 
 PROGRAMS = [(rule, program) for rule in RULES for program in rule.changes]
 

@@ -18,12 +18,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from world import World
 
 from node import Body, Message, Node
 from raft import ClusterId, Entry, Map, Raft, Server
-
-from .cluster import READ, Cluster, Single, chunks, entries, request, terms, write
+from tools.cluster import READ, Cluster, Single, chunks, entries, request, terms, write
+from tools.world import World
 
 
 def with_logs(term: int, *logs: list[int]) -> Cluster:
@@ -632,11 +631,15 @@ def test_8_a_malformed_transaction_is_refused_as_a_whole(txn: Any) -> None:
     assert cluster.ask("n0", READ)["code"] == 20
 
 
-@pytest.mark.parametrize(("wrong", "why"), [
-    ({"type": "write", "key": 1}, "the field 'value' is missing"),
-    (write("x" * 100_000), "the request has 100,0"),
-    (write(json.loads(51 * '[{"a":' + "0" + 51 * "}]")), "'value' is nested over 100 levels"),
-], ids=["field", "size", "nesting"])  # fmt: skip
+@pytest.mark.parametrize(
+    ("wrong", "why"),
+    [
+        ({"type": "write", "key": 1}, "the field 'value' is missing"),
+        (write("x" * 100_000), "the request has 100,0"),
+        (write(json.loads(51 * '[{"a":' + "0" + 51 * "}]")), "'value' is nested over 100 levels"),
+    ],
+    ids=["field", "size", "nesting"],
+)
 def test_8_a_request_that_cannot_be_done_is_refused(wrong: Body, why: str) -> None:
     answer = Cluster().ask("n0", wrong)
     assert answer["code"] == 12 and answer["text"].startswith(why)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from .cluster import READ, WRITE_OK, Cluster, Single, entries, terms, write
+from tools.cluster import READ, WRITE_OK, Cluster, Single, entries, terms, write
 
 NO_CLUSTER = [0, False]
 

@@ -15,13 +15,12 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from workbench.run.nodes.virtual_node import Ended, Killed
 
 import raft
 from node import Body
 from raft import Entry
-
-from .cluster import READ, Cluster, Single, chunks, request, write
+from tools.cluster import READ, Cluster, Single, chunks, request, write
+from workbench.run.virtual_node import Ended, Killed
 
 NODE_IDS = ["n0", "n1", "n2"]
 

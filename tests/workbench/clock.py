@@ -44,16 +44,8 @@ class Interrupted(Stop, KeyboardInterrupt):
     """The user has stopped the command; the text is the signal's name."""
 
 
-class Broken(Stop):
-    """A node has broken a rule of the protocol, so the run is invalid."""
-
-    def __init__(self, why: str, node_id: str = "", topic: str = "") -> None:
-        super().__init__(why, node_id)
-        self.topic = topic  # that of its finding
-
-
-class Aborted(Stop):
-    """The run cannot go on, so there is no verdict."""
+class Deadlock(Stop):
+    """All tasks of a simulation are waiting for each other."""
 
 
 class Overdue(Stop):
@@ -183,7 +175,7 @@ class VirtualTime(asyncio.AbstractEventLoop):
             while not task.done():
                 if not self._calls:
                     why = "the run stands still, because all wait for each other"
-                    self.call_exception_handler({"exception": Aborted(why)})  # lets tasks end
+                    self.call_exception_handler({"exception": Deadlock(why)})  # lets tasks end
                 self.now, _, call = heappop(self._calls)
                 if not call.is_cancelled:
                     try:

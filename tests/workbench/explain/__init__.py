@@ -8,21 +8,20 @@ from __future__ import annotations
 import sys
 import traceback
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import replace
-from pathlib import Path
 
-from ..clock import Interrupted
-from ..files import store
-from ..files.finding import SEVERITIES, Finding
-from ..run.record import Record
-from . import failures, notes, raft, reasons, requests
-from .summary import summary
+from workbench.checkers import raft
+from workbench.clock import Interrupted
+from workbench.explain import failures, notes, reasons, requests
+from workbench.model.finding import SEVERITIES, Finding
+from workbench.model.record import Record
+from workbench.workloads import workload_of
 
 Explainer = Callable[[Record], Iterator[Finding]]
 
 EXPLAINERS: tuple[Explainer, ...] = (  # findings of one severity are told in this order
-    raft.broken_rules,
+    lambda record: raft.broken_rules(record, workload_of(record.options).is_linearizable),
     failures.live,
     notes.storm,
     requests.before_init,
@@ -59,7 +58,7 @@ def explain(record: Record) -> list[Finding]:
     After Ctrl-C it returns the findings so far. If files of the run are missing, it returns only
     the findings in the run's results.
     """
-    if record.faulty:
+    if record.unreadable_files:
         return reasons.from_results(record.results)
     findings = list[Finding]()
     try:
@@ -72,25 +71,3 @@ def explain(record: Record) -> list[Finding]:
     except Interrupted:
         pass
     return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
-
-
-def safety_warnings(findings: Sequence[Finding]) -> str:
-    """Returns "2 safety warnings", or "" if there are none."""
-    count = sum(finding.severity == "warning" and finding.is_safety for finding in findings)
-    return "" if not count else "1 safety warning" if count == 1 else f"{count} safety warnings"
-
-
-def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
-    """Yields the text to print after a run. A cause precedes its effects."""
-    if table := summary(record.history, record.results):
-        yield "\n".join(["", *table, *filter(None, [record.workload.remark]), ""])
-    for finding in findings:
-        is_warning = finding.severity == "warning" and record.valid is not False
-        text = f"Warning: {finding}" if is_warning else str(finding)
-        yield f"{text}\n" if finding.severity == "cause" else text
-    if record.valid and any(finding.severity == "warning" for finding in findings):
-        yield "As in the real Maelstrom, a warning does not fail the test. With --strict it does."
-    if drawings := store.drawings(record.folder):
-        more = f" and {len(drawings) - 1:,} more" if len(drawings) > 1 else ""
-        folder = record.folder.relative_to(Path.cwd())
-        yield f"The reasons are drawn in {folder}/{drawings[0]}{more}."

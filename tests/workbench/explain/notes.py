@@ -6,14 +6,15 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 
-from ..clock import SECOND
-from ..files.finding import Finding
-from ..files.history import clients, shorten
-from ..files.journal import MAX_QUOTED_BODY_CHARS
-from ..judge.verdict import get
-from ..run.record import Record
-from ..run.services import SERVICE_TYPES
-from .reasons import TIMED_OUT
+from workbench.clock import SECOND
+from workbench.explain.reasons import TIMED_OUT
+from workbench.model.finding import Finding
+from workbench.model.history import clients, shorten
+from workbench.model.journal import MAX_QUOTED_BODY_CHARS
+from workbench.model.protocol import SERVICE_TYPES
+from workbench.model.record import Record
+from workbench.model.verdict import get
+from workbench.workloads import workload_of
 
 MSG_ID = re.compile(r', "msg_id": \d+|"msg_id": \d+, ')
 MIN_RATE_SHARE = 0.8  # a run that reaches less of --rate says so
@@ -26,15 +27,23 @@ GOALS = {"3d": (30, 400, 600), "3e": (20, 1000, 2000)}
 
 def isolated_nodes(record: Record) -> Iterator[Finding]:
     """Reports nodes that must share data, but talk neither directly nor through a service."""
-    links = {(message.src, message.dest) for message in record.between_servers
-             if message.src != message.dest}  # fmt: skip
+    links = {
+        (message.src, message.dest)
+        for message in record.between_servers
+        if message.src != message.dest
+    }
     users_by_service = Counter(dest for _, dest in links if dest in SERVICE_TYPES)
     shares_service = any(users > 1 for users in users_by_service.values())
     has_direct_link = any(SERVICE_TYPES.keys().isdisjoint(link) for link in links)
-    if record.facts.early_end or has_direct_link or shares_service:
+    if record.metadata.early_end or has_direct_link or shares_service:
         return
     nodes = record.options.node_ids
-    if len(nodes) > 1 and record.workload.is_stateful and record.history and record.is_whole:
+    if (
+        len(nodes) > 1
+        and workload_of(record.options).is_stateful
+        and record.history
+        and record.is_whole
+    ):
         names = " and ".join(nodes) if len(nodes) == 2 else f"The {len(nodes)} nodes"
         yield Finding(
             f"{names} never exchange a message, and use no service in common.",
@@ -51,9 +60,11 @@ def goals(record: Record) -> Iterator[Finding]:
     figures = get(record.results, "net", "servers", "msgs-per-op"), latencies[0.5], latencies[1]
     names = "{:,.1f} messages an operation", "a median of {:,} ms", "a maximum of {:,} ms"
     for challenge, limits in GOALS.items():
-        misses = [f"{name.format(figure)}, not below {limit:,}"
-                  for name, figure, limit in zip(names, figures, limits, strict=True)
-                  if figure >= limit]  # fmt: skip
+        misses = [
+            f"{name.format(figure)}, not below {limit:,}"
+            for name, figure, limit in zip(names, figures, limits, strict=True)
+            if figure >= limit
+        ]
         outcome = f"missed: {'; '.join(misses)}" if misses else "met"
         yield Finding(f"The goals of challenge {challenge} are {outcome}.", severity="note")
 
@@ -65,9 +76,9 @@ def missed_rate(record: Record) -> Iterator[Finding]:
     # The last operation may be due so close to the end that it is not started.
     minimum = MIN_RATE_SHARE * options.rate * options.time_limit - 1
     is_kept = options.operations or invocations >= minimum
-    if not (record.facts.early_end or options.rate or record.history):
+    if not (record.metadata.early_end or options.rate or record.history):
         yield Finding("The clients sent nothing, because of --rate 0.", severity="note")
-    if record.facts.early_end or is_kept:
+    if record.metadata.early_end or is_kept:
         return
     timeouts = sum(op.error in TIMED_OUT for op in events)
     remark = f"; {timeouts:,} timed out" if timeouts else ""
@@ -75,7 +86,7 @@ def missed_rate(record: Record) -> Iterator[Finding]:
         f"The clients could not keep the rate: asked for {options.rate:,g}/s, reached "
         f"{invocations / options.time_limit:,.1f}/s{remark}.",
         severity="note",
-    )  # fmt: skip
+    )
 
 
 def storm(record: Record) -> Iterator[Finding]:
@@ -84,18 +95,19 @@ def storm(record: Record) -> Iterator[Finding]:
     per_op = get(record.results, "net", "servers", "msgs-per-op") or 0
     if per_op <= STORM_PER_OPERATION:
         return
-    messages = [message for message in record.between_servers if message.sent <= record.gap[0]]
+    messages = [message for message in record.between_servers if message.sent_at <= record.gap[0]]
     counts = Counter(
         (message.src, message.dest, MSG_ID.sub("", message.body)) for message in messages
     )
     (src, dest, body), times = next(iter(counts.most_common(1)), (("", "", ""), 0))
-    seconds = (messages[-1].sent - messages[0].sent) / SECOND if messages else 0
-    per_second = per_op * count * SECOND / max(record.facts.end, SECOND)
-    has_real_timeouts = record.facts.unanswered and not record.options.simulate
+    seconds = (messages[-1].sent_at - messages[0].sent_at) / SECOND if messages else 0
+    per_second = per_op * count * SECOND / max(record.metadata.end, SECOND)
+    has_real_timeouts = record.metadata.unanswered and not record.options.simulate
     is_flood = per_second > FLOOD_PER_SECOND and has_real_timeouts
     if is_flood or times > max(STORM_PER_SECOND * seconds, STORM_PER_OPERATION * count):
         yield Finding(
             f"The nodes sent {per_op:,.0f} messages an operation, this one most often: {src} sent "
             f"it to {dest} {times:,} times: {shorten(body, MAX_QUOTED_BODY_CHARS)}",
-            severity=record.cause_or("note") if is_flood else "note", node=src,
-        )  # fmt: skip
+            severity=record.cause_or("note") if is_flood else "note",
+            node=src,
+        )

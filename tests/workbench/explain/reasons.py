@@ -7,16 +7,16 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from ..clock import SECOND
-from ..files.edn import Keyword
-from ..files.finding import Finding
-from ..files.history import Op, clients
-from ..files.journal import Body, shown
-from ..judge.verdict import Results, get, invalid_parts
-from ..run.client import ERRORS, INDETERMINATE_PREFIX, MALFORMED, NET_TIMEOUT
-from ..run.record import Record
-from ..run.workloads import UNJUDGED_TOPIC, describe_expected_reply
-from .judgement import ABORTED_PREFIX
+from workbench.checkers.verdicts import ABORTED_PREFIX, UNJUDGED_TOPIC
+from workbench.clock import SECOND
+from workbench.model.edn import Keyword
+from workbench.model.finding import Finding
+from workbench.model.history import Op, clients
+from workbench.model.journal import shown
+from workbench.model.protocol import ERRORS, INDETERMINATE_PREFIX, MALFORMED, NET_TIMEOUT, Body
+from workbench.model.record import Record
+from workbench.model.verdict import Results, get, invalid_parts
+from workbench.workloads import client_timeout, describe_expected_reply, workload_of
 
 TIMED_OUT = (NET_TIMEOUT, f"{INDETERMINATE_PREFIX}Client read timeout")
 MAX_REASONS = 4  # that are told
@@ -31,17 +31,17 @@ DATA_ERRORS = {Keyword(ERRORS[code][0]) for code in (20, 21, 22)}  # such as key
 
 def reasons(record: Record) -> Iterator[Finding]:
     """Yields the reasons for the verdict: a broken rule, an early end, or the checker's."""
-    facts = record.facts
-    if rule := facts.broken_rule:
+    metadata = record.metadata
+    if rule := metadata.violation:
         yield replace(rule, text=f"Broken rule: {rule.text}", severity="reason")
-    if facts.crash:
-        text = f"{ABORTED_PREFIX}{facts.crash}"
-        yield Finding(text, severity="reason", node=facts.node, time=facts.end, topic="crash")
-    if facts.interruption:
-        yield Finding(f"The run was {facts.interruption}.", severity="reason")
+    if metadata.crash:
+        text = f"{ABORTED_PREFIX}{metadata.crash}"
+        yield Finding(text, severity="reason", node=metadata.node, time=metadata.end, topic="crash")
+    if metadata.interruption:
+        yield Finding(f"The run was {metadata.interruption}.", severity="reason")
     # If a node has ended the run, it does not matter that there was nothing to judge.
-    findings = [finding for finding in facts.checker_findings if finding != facts.broken_rule]
-    if facts.broken_rule or facts.crash:
+    findings = [finding for finding in metadata.checker_findings if finding != metadata.violation]
+    if metadata.violation or metadata.crash:
         findings = [finding for finding in findings if finding.operations]
     if get(record.results, "stats", "valid?") is False:  # `never_ok` says it
         findings = [finding for finding in findings if finding.topic != UNJUDGED_TOPIC]
@@ -59,33 +59,37 @@ def never_ok(record: Record) -> Iterator[Finding]:
     """Reports each kind of operation that was never ok, and a missed --availability."""
     events = clients(record.history)
     ok_kinds, kinds = {op.f for op in events if op.type == "ok"}, {op.f for op in events}
-    if record.facts.early_end or (
-        record.options.is_small and get(record.results, "stats", "valid?") is True
+    if record.metadata.early_end or (
+        record.options.is_trial and get(record.results, "stats", "valid?") is True
     ):
         return
     if ok_kinds or len(kinds) == 1:
-        failed_kinds = sorted(kinds - ok_kinds - record.workload.may_all_fail)
+        failed_kinds = sorted(kinds - ok_kinds - workload_of(record.options).may_all_fail)
     else:
         failed_kinds = [""]  # one finding for all kinds
     for f in failed_kinds:
         ops, subject = [op for op in events if f in ("", op.f)], f"{f} operation".strip()
         calls = (record.last_call_of(op) for op in ops if op.type in ("fail", "info"))
         request = next((call.request for call in calls if call and call.request.content), None)
-        remedy = ""
+        hint = ""
         if request:
             expected_reply = describe_expected_reply(request.content, record.options.workload)
-            remedy = f"{expected_reply}, to {request.shown}"
-        claim = "was ok, so the test cannot be valid" if record.facts.end else "has been ok yet"
+            hint = f"{expected_reply}, to {request.shown}"
+        claim = "was ok, so the test cannot be valid" if record.metadata.end else "has been ok yet"
         yield Finding(
             f"No {subject} {claim}: {_outcomes(record, ops)}.",
-            remedy, "reason", operations=tuple(op.index for op in ops[:2]),
-        )  # fmt: skip
+            hint,
+            "reason",
+            operations=tuple(op.index for op in ops[:2]),
+        )
     if ok_kinds and record.results and get(record.results, "availability", "valid?") is not True:
         part = get(record.results, "availability", "ok-fraction") or 0
         yield Finding(
             f"Only {part:.1%} of the operations were ok, too few for --availability: "
-            f"{_outcomes(record, events)}.", _advice_on_codes(events), "reason",
-        )  # fmt: skip
+            f"{_outcomes(record, events)}.",
+            _advice_on_codes(events),
+            "reason",
+        )
 
 
 def never_ok_so_far(record: Record) -> str:
@@ -94,9 +98,9 @@ def never_ok_so_far(record: Record) -> str:
     Returns "" if it is too early to tell: a right node may refuse the first ones.
     """
     events = clients(record.history)
-    ok_kinds = {op.f for op in events if op.type == "ok"} | record.workload.may_all_fail
+    ok_kinds = {op.f for op in events if op.type == "ok"} | workload_of(record.options).may_all_fail
     failures = [op for op in events if op.type in ("fail", "info") and not _is_data_error(op)]
-    if record.options.nemesis or record.history[-1].time < record.facts.start + WARM_UP:
+    if record.options.nemesis or record.history[-1].time < record.metadata.start + WARM_UP:
         failures = [op for op in failures if op.error == MALFORMED]
     count = max(Counter(op.f for op in failures if op.f not in ok_kinds).values(), default=0)
     return "\n".join(map(str, never_ok(record))) if count >= FAILURES_FOR_ALERT else ""
@@ -112,7 +116,7 @@ def many_failures(record: Record) -> Iterator[Finding]:
     events = clients(record.history)
     completions = [op for op in events if op.type != "invoke"]
     failures = [op for op in completions if op.type != "ok" and not _is_data_error(op)]
-    if record.facts.early_end or record.options.is_small:
+    if record.metadata.early_end or record.options.is_trial:
         return
     if not all(get(record.results, part, "valid?") for part in ("stats", "availability")):
         return  # `never_ok` says it
@@ -127,8 +131,11 @@ def _advice_on_codes(events: Sequence[Op]) -> str:
     undefined_code = Keyword("unknown")
     if not any(isinstance(op.error, list) and op.error[:1] == [undefined_code] for op in events):
         return ""
-    codes = ", ".join(f"{code} ({name})" for code, (name, is_definite) in ERRORS.items()
-                      if is_definite and code >= 11)  # fmt: skip
+    codes = ", ".join(
+        f"{code} ({name})"
+        for code, (name, is_definite) in ERRORS.items()
+        if is_definite and code >= 11
+    )
     return f"After such a code an operation may have been done. These codes exclude that: {codes}"
 
 
@@ -140,7 +147,7 @@ def _outcomes(record: Record, events: Sequence[Op]) -> str:
         if op.type in ("fail", "info"):
             call, end = record.last_call_of(op), "got a malformed reply"
             if op.error in TIMED_OUT:
-                end = f"got no reply within {record.options.timeout:g} s"
+                end = f"got no reply within {client_timeout(record.options):g} s"
             elif call and call.reply and call.reply.type == "error":
                 end = f"got {_describe_error(call.reply.content)}"
             counts[wordings.setdefault(re.sub(r"\d+", "0", end), end)] += 1
@@ -160,10 +167,13 @@ def _describe_error(error: Body) -> str:
 
 def client_names(record: Record) -> Iterator[Finding]:
     """Names the clients of the processes in the reasons, as messages do, and their nodes."""
-    findings = filter(None, [record.facts.broken_rule, *record.facts.checker_findings])
+    findings = filter(None, [record.metadata.violation, *record.metadata.checker_findings])
     indices = {index for finding in findings for index in finding.operations}
-    names = {int(op.process): f"{record.client_of(op)} of {record.options.node_of(int(op.process))}"
-             for op in record.history if op.index in indices}  # fmt: skip
+    names = {
+        int(op.process): f"{record.client_of(op)} of {record.options.node_of(int(op.process))}"
+        for op in record.history
+        if op.index in indices
+    }
     if names and record.options.node_count > 1:
         processes = sorted(names)[:MAX_PROCESSES]
         text = ", ".join(f"process {process} is client {names[process]}" for process in processes)

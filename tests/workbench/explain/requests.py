@@ -6,15 +6,13 @@ import math
 import re
 from collections.abc import Callable, Iterator
 
-from ..clock import MILLISECOND, SECOND
-from ..files import life
-from ..files.finding import Finding
-from ..files.history import clients
-from ..files.journal import shown
-from ..run.client import spelling_hint
-from ..run.record import Call, Record, Unanswered
-from ..run.services import SERVICE_TYPES
-from ..run.workloads import describe_expected_reply
+from workbench.clock import MILLISECOND, SECOND
+from workbench.model.finding import Finding
+from workbench.model.history import clients, node_faults
+from workbench.model.journal import shown
+from workbench.model.protocol import SERVICE_TYPES, spelling_hint
+from workbench.model.record import Call, Record, RequestTimeout
+from workbench.workloads import describe_expected_reply
 
 CAS_ERROR_TEXT = re.compile("current value (.*) is not (.*)")  # the text of error 22
 PIPE_LAG = 300 * MILLISECOND  # a process may have read something so long before the bench saw it
@@ -27,20 +25,24 @@ HOW_TO_FLUSH = (
 
 def before_init(record: Record) -> Iterator[Finding]:
     """Reports the message that a node got before its init, if it did not answer the init."""
-    inbox = [message for message in record.messages if message.dest == record.facts.node]
+    inbox = [message for message in record.messages if message.dest == record.metadata.node]
     inits = (message for message in inbox if message.type == "init")
     init = next((message for message in inits if record.is_client(message.src)), None)
     if not init or record.calls[init.id].reply:
         return
-    init_time = init.received[0] if init.received else math.inf
-    arrivals = (message for message in inbox if message.received)
-    if message := next((message for message in arrivals if message.received[0] < init_time), None):
+    init_time = init.received_at[0] if init.received_at else math.inf
+    arrivals = (message for message in inbox if message.received_at)
+    if message := next(
+        (message for message in arrivals if message.received_at[0] < init_time), None
+    ):
         yield Finding(
             f"Before its init, {message.dest} got this message from {message.src}: {message.shown}",
             "The real Maelstrom does that, too: until init comes, a node must keep such messages, "
             "or ignore them",
-            node=message.dest, time=message.received[0], messages=(message.id,),
-        )  # fmt: skip
+            node=message.dest,
+            time=message.received_at[0],
+            messages=(message.id,),
+        )
 
 
 def unknown_to_a_service(record: Record) -> Iterator[Finding]:
@@ -50,9 +52,11 @@ def unknown_to_a_service(record: Record) -> Iterator[Finding]:
             yield Finding(
                 f'{request.dest} does not answer a request of the type "{request.type}", which '
                 f"came from {request.src}: it knows {', '.join(SERVICE_TYPES[request.dest])}",
-                node=request.src, time=request.sent, messages=(request.id,),
+                node=request.src,
+                time=request.sent_at,
+                messages=(request.id,),
                 topic=f"{request.dest} {request.type}",
-            )  # fmt: skip
+            )
 
 
 def string_for_number(record: Record) -> Iterator[Finding]:
@@ -67,9 +71,11 @@ def string_for_number(record: Record) -> Iterator[Finding]:
                 yield Finding(
                     f"{request.src} sent {request.dest} a cas from {expected}, but the value is "
                     f"{value}: a string never equals a number",
-                    node=request.src, time=request.sent, messages=(request.id, reply.id),
+                    node=request.src,
+                    time=request.sent_at,
+                    messages=(request.id, reply.id),
                     topic="other type",
-                )  # fmt: skip
+                )
 
 
 def unknown_to_a_node(record: Record) -> Iterator[Finding]:
@@ -81,9 +87,12 @@ def unknown_to_a_node(record: Record) -> Iterator[Finding]:
             yield Finding(
                 f"{request.dest} answered {request.type}, which came from {request.src}, with "
                 f"the error 10, {shown(reply.content.get('text'))}",
-                severity="note", node=request.dest, time=reply.sent,
-                messages=(request.id, reply.id), topic=f"unknown {request.type}",
-            )  # fmt: skip
+                severity="note",
+                node=request.dest,
+                time=reply.sent_at,
+                messages=(request.id, reply.id),
+                topic=f"unknown {request.type}",
+            )
 
 
 def unanswered(record: Record) -> Iterator[Finding]:
@@ -94,13 +103,13 @@ def unanswered(record: Record) -> Iterator[Finding]:
             yield finding
 
 
-def _needed_requests(record: Record) -> Iterator[tuple[Unanswered, Call]]:
+def _needed_requests(record: Record) -> Iterator[tuple[RequestTimeout, Call]]:
     """Yields the requests without a reply that matter.
 
     In a whole run they are those of operations that were never ok, and the last reads.
     """
     timeouts = {call.request.id: (timeout, call) for timeout, call in record.unanswered}
-    if record.facts.early_end:
+    if record.metadata.early_end:
         yield from timeouts.values()
         return
     events = clients(record.history)
@@ -115,10 +124,10 @@ def _needed_requests(record: Record) -> Iterator[tuple[Unanswered, Call]]:
 # The possible fates of a request: only the first one that is proven is reported
 
 
-def _misaddressed_reply(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
+def _misaddressed_reply(record: Record, timeout: RequestTimeout, call: Call) -> Finding | None:
     """Reports a reply that has no in_reply_to, or a wrong one, or goes to the node itself."""
     request = call.request
-    for message in record.sent_by(request.dest, request.sent, timeout.time):
+    for message in record.sent_by(request.dest, request.sent_at, timeout.time):
         id = message.in_reply_to
         is_addressed_to_itself = (message.dest, id) == (request.dest, request.msg_id)
         if message.dest == request.src and not (type(id) is int and 0 < id <= request.msg_id):
@@ -126,8 +135,12 @@ def _misaddressed_reply(record: Record, timeout: Unanswered, call: Call) -> Find
             mistake = f"{message.dest} a message whose in_reply_to {defect}; in a reply it must be "
             mistake += f"{request.msg_id} (an integer), the msg_id"
             advice = spelling_hint(["in_reply_to"], message.content)
-        elif is_addressed_to_itself and message.type == f"{request.type}_ok" and (
-            message.id not in record.request_by_reply  # else the node has asked itself, too
+        elif (
+            is_addressed_to_itself
+            and message.type == f"{request.type}_ok"
+            and (
+                message.id not in record.request_by_reply  # else the node has asked itself, too
+            )
         ):
             mistake, advice = f'itself a reply; its dest must be "{request.src}", the src', ""
         else:
@@ -135,38 +148,38 @@ def _misaddressed_reply(record: Record, timeout: Unanswered, call: Call) -> Find
         text = f"{request.dest} sent {mistake} of the request{advice}: {message.shown}"
         topic = f"{request.dest} mismatched"
         return Finding(
-            text, node=request.dest, time=message.sent, messages=(message.id,), topic=topic
+            text, node=request.dest, time=message.sent_at, messages=(message.id,), topic=topic
         )
     return None
 
 
-def _stuck_output(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
+def _stuck_output(record: Record, timeout: RequestTimeout, call: Call) -> Finding | None:
     """Reports a reply without a newline, a closed stdout, or a node that has printed nothing."""
     request, node = call.request, call.request.dest
     pipes = timeout.pipes[node]
     if pipes.unended:
         size = "1 byte" if pipes.unended == 1 else f"{pipes.unended:,} bytes"
         why = f"{node} printed {size} on stdout without a newline at their end: {pipes.rest}"
-        remedy = "end each message with a newline"
+        hint = "end each message with a newline"
     elif pipes.is_closed:
-        why, remedy = f"{node} closed its stdout, so no reply can come", "keep it open"
+        why, hint = f"{node} closed its stdout, so no reply can come", "keep it open"
     elif request.type == "init" and not (
         pipes.deaf_since is not None  # `_unread_input` tells it
-        or record.sent_by(node, request.sent, timeout.time)
-        or f"{node} src" in record.facts.live_findings  # it sent under other names
+        or record.sent_by(node, request.sent_at, timeout.time)
+        or f"{node} src" in record.metadata.live_findings  # it sent under other names
     ):
         why = f"nothing has come from its stdout. Answer init, and flush stdout {HOW_TO_FLUSH}"
-        remedy = describe_expected_reply(request.content)
+        hint = describe_expected_reply(request.content)
     else:
         return None
     text = f"A request to {node} was not answered: {why}"
-    return Finding(text, remedy, node=node, time=timeout.time, topic=node)
+    return Finding(text, hint, node=node, time=timeout.time, topic=node)
 
 
-def _unread_input(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
+def _unread_input(record: Record, timeout: RequestTimeout, call: Call) -> Finding | None:
     """Reports a node that has read nothing since the request came, and those that it waits for."""
     request, node, texts = call.request, call.request.dest, dict[str, str]()
-    arrival = request.received[0] if request.received else timeout.time
+    arrival = request.received_at[0] if request.received_at else timeout.time
     while node in timeout.pipes and node not in texts:
         since = timeout.pipes[node].deaf_since
         if since is None or since > arrival + PIPE_LAG:
@@ -176,7 +189,7 @@ def _unread_input(record: Record, timeout: Unanswered, call: Call) -> Finding | 
         texts[node] = f"{node} has read nothing from its stdin since {since / SECOND:.1f} s"
         messages = record.sent_by(node, 0, timeout.time)
         last_call = record.calls.get(messages[-1].id) if messages else None
-        if not last_call or abs(last_call.request.sent - since) > PIPE_LAG:
+        if not last_call or abs(last_call.request.sent_at - since) > PIPE_LAG:
             break
         texts[node] += f", when it had sent {last_call.request.dest} {last_call.request.shown}"
         if last_call.is_answered(timeout.time):
@@ -186,60 +199,62 @@ def _unread_input(record: Record, timeout: Unanswered, call: Call) -> Finding | 
     if not texts:
         return None
     text = f"{request.dest} did not answer {request.shown} in time: {'; '.join(texts.values())}"
-    remedy = "to get a reply, a node must go on reading" if ", when it had" in text else ""
+    hint = "to get a reply, a node must go on reading" if ", when it had" in text else ""
     if request.type == "init":
-        remedy = "if it is still starting: let it start faster, or start fewer nodes"
+        hint = "if it is still starting: let it start faster, or start fewer nodes"
     ids, topic = (request.id,), f"{request.dest} deaf"
-    return Finding(text, remedy, node=request.dest, time=request.sent, messages=ids, topic=topic)
+    return Finding(text, hint, node=request.dest, time=request.sent_at, messages=ids, topic=topic)
 
 
-def _stalled_handler(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
+def _stalled_handler(record: Record, timeout: RequestTimeout, call: Call) -> Finding | None:
     """Reports a node that got the reply to a request of its own, and has sent nothing since."""
     request, node = call.request, call.request.dest
-    messages = record.sent_by(node, request.sent, timeout.time)
+    messages = record.sent_by(node, request.sent_at, timeout.time)
     last_call = record.calls.get(messages[-1].id) if messages else None
-    arrival = request.received[0] if request.received else math.inf  # it may have been down
-    if arrival > timeout.time - PIPE_LAG or _first_stop(record, node, request.sent, timeout.time):
+    arrival = request.received_at[0] if request.received_at else math.inf  # it may have been down
+    if arrival > timeout.time - PIPE_LAG or _first_stop(
+        record, node, request.sent_at, timeout.time
+    ):
         return None
     if not last_call or not last_call.reply or not last_call.is_answered(timeout.time - PIPE_LAG):
         return None
     reply = last_call.reply
     text = (
         f"{node} did not answer {request.shown} in time: it got {reply.shown} from {reply.src} at "
-        f"{reply.received[0] / SECOND:.2f} s, and had sent nothing more by then"
+        f"{reply.received_at[0] / SECOND:.2f} s, and had sent nothing more by then"
     )
-    remedy = f"send {request.type}_ok; if it still waits: go on handling what comes on stdin"
+    hint = f"send {request.type}_ok; if it still waits: go on handling what comes on stdin"
     ids = request.id, last_call.request.id, reply.id
     topic = f"{node} silent"
-    return Finding(text, remedy, node=node, time=request.sent, messages=ids, topic=topic)
+    return Finding(text, hint, node=node, time=request.sent_at, messages=ids, topic=topic)
 
 
-def _absent_node(record: Record, timeout: Unanswered, call: Call) -> Finding | None:
+def _absent_node(record: Record, timeout: RequestTimeout, call: Call) -> Finding | None:
     """Reports a request that did not reach its node in time, or whose node was killed or paused.
 
     That says nothing about why a run ended early.
     """
     request, node = call.request, call.request.dest
-    if record.facts.early_end:
+    if record.metadata.early_end:
         return None
     if request.lost:
         text = f"{node} was down, and did not get {request.shown}"
-    elif not request.received or request.received[0] > timeout.time:
+    elif not request.received_at or request.received_at[0] > timeout.time:
         text = f"{node} had not yet got {request.shown} when its client gave up"
-    elif stop := _first_stop(record, node, request.received[0], timeout.time):
+    elif stop := _first_stop(record, node, request.received_at[0], timeout.time):
         time, change = stop
         moment = f"{time / SECOND:.2f} s"
         text = f"{node} was {change} at {moment}, before it had answered {request.shown}"
     else:
         return None
     topic = re.sub(r"\d+|\{.*", "0", text)
-    return Finding(text, node=node, time=request.sent, messages=(request.id,), topic=topic)
+    return Finding(text, node=node, time=request.sent_at, messages=(request.id,), topic=topic)
 
 
 def _first_stop(record: Record, node: str, start: int, end: int) -> tuple[int, str] | None:
     """Returns the time and kind of the first kill or pause in effect between `start` and `end`."""
     stop = None
-    for time, name, change in life.changes(record.history):
+    for time, name, change in node_faults(record.history):
         if name == node and time <= end:
             if change in ("killed", "paused"):
                 stop = stop or (time, change)
@@ -248,6 +263,10 @@ def _first_stop(record: Record, node: str, start: int, end: int) -> tuple[int, s
     return stop
 
 
-FATES: tuple[Callable[[Record, Unanswered, Call], Finding | None], ...] = (
-    _misaddressed_reply, _stuck_output, _unread_input, _absent_node, _stalled_handler,
-)  # fmt: skip
+FATES: tuple[Callable[[Record, RequestTimeout, Call], Finding | None], ...] = (
+    _misaddressed_reply,
+    _stuck_output,
+    _unread_input,
+    _absent_node,
+    _stalled_handler,
+)

@@ -3,52 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ..files import edn
-from ..files.edn import Keyword
-from ..files.journal import Body, Message
-from .network import Network
-
-# Maelstrom's errors by code: name, and whether the error is definite. After a definite error the
-# operation had no effect (doc/protocol.md, "Errors").
-ERRORS: Mapping[int, tuple[str, bool]] = {
-    0: ("timeout", False),
-    1: ("node-not-found", True),
-    10: ("not-supported", True),
-    11: ("temporarily-unavailable", True),
-    12: ("malformed-request", True),
-    13: ("crash", False),
-    14: ("abort", True),
-    20: ("key-does-not-exist", True),
-    21: ("key-already-exists", True),
-    22: ("precondition-failed", True),
-    30: ("txn-conflict", True),
-}
-NET_TIMEOUT = Keyword("net-timeout")
-MALFORMED = Keyword("malformed-rpc-response")
-INDETERMINATE_PREFIX = "indeterminate: "  # begins the error if the client threw an exception
-
-
-class NoReply(Exception):
-    """No reply came before the time-out."""
-
-
-class Refused(Exception):
-    """The reply is an error."""
-
-    def __init__(self, reply: Body) -> None:
-        self.reply = reply
-
-
-class Malformed(ValueError):
-    """A reply breaks the rules of its workload; the text says how."""
-
-
-class Crashed(Exception):
-    """Raised by an operation to end with an unknown outcome, and to end its client."""
+from workbench.model import edn
+from workbench.model.edn import Keyword
+from workbench.model.protocol import (
+    ERRORS,
+    INDETERMINATE_PREFIX,
+    MALFORMED,
+    NET_TIMEOUT,
+    Body,
+    Crashed,
+    Malformed,
+    Message,
+    NoReply,
+    Refused,
+    expect,
+)
+from workbench.run.network import Network
 
 
 class Client:
@@ -58,9 +31,12 @@ class Client:
     """
 
     def __init__(
-        self, node_id: str, network: Network, timeout: float,
+        self,
+        node_id: str,
+        network: Network,
+        timeout: float,
         on_timeout: Callable[[Client], object] = lambda client: None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.client_id, self.node_id, self.timeout = network.join(self._receive), node_id, timeout
         self.state: dict[str, Any] = {}  # for the workload's own use
         self.request: Body = {}  # the latest request
@@ -110,29 +86,6 @@ class Client:
         if not future.done():
             self._on_timeout(self)
             future.set_result(None)
-
-
-def expect(reply: Body, type: str, keys: set[str]) -> None:
-    """Checks that a reply has this type, and no keys but these and the protocol's own."""
-    if reply.get("type") != type:
-        detail = f"not {json.dumps(reply['type'])}" if "type" in reply else "but it has none"
-        raise Malformed(f'its type must be "{type}", {detail}')
-    if missing_keys := sorted(keys - reply.keys()):
-        hint = spelling_hint(missing_keys, reply)
-        raise Malformed(f'the field "{missing_keys[0]}" is missing from the body{hint}')
-    if extra_keys := sorted(reply.keys() - keys - {"type", "msg_id", "in_reply_to"}):
-        fields = ", ".join(f'"{field}"' for field in extra_keys)
-        noun = "fields" if len(extra_keys) > 1 else "field"
-        raise Malformed(f"remove the {noun} {fields} from the body")
-    if reply.get("msg_id", 0).__class__ is not int:
-        raise Malformed("its msg_id must be an integer")
-
-
-def spelling_hint(fields: Iterable[str], keys: Iterable[str]) -> str:
-    """Returns a hint for each field that `keys` misspells, such as InReplyTo for in_reply_to."""
-    spellings = {name.lower().replace("_", ""): name for name in keys}
-    pairs = [(name, spellings.get(name.replace("_", ""), name)) for name in fields]
-    return "".join(f'; write "{name}", not "{other}"' for name, other in pairs if other != name)
 
 
 class Completion(NamedTuple):

@@ -15,14 +15,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
-from ..clock import now, until
-from ..files.edn import Keyword
-from .network import Grudge, Network
+from workbench.clock import now, until
+from workbench.model.edn import Keyword
+from workbench.model.options import JEPSEN_KINDS
+from workbench.run.network import Grudge, Network
 
-JEPSEN_KINDS = ("one", "majority", "majorities-ring", "minority-third")
 PARTITION_KINDS = (*JEPSEN_KINDS, "one-way", "one-link")
 MAX_PERFECT_RING_NODES = 5  # Jepsen builds a stochastic ring for a larger cluster
-KILL_TARGETS = ("one", "minority", "majority", "all")
 HEALED = Keyword("network-healed")
 CORRUPTIONS = ("flip-bit", "truncate", "delete")
 MAX_RECOVERY_SECONDS = 5.0  # a corruption is skipped if the nodes do not all serve within this time
@@ -113,11 +112,6 @@ class Nemesis:
         await until(min(now() + CATCH_UP_SECONDS, end))
         self.is_calming = False
         return all_serve() and now() < end
-
-    @property
-    def summary(self) -> str:
-        """Describes the active faults: "partition: majority, loss: 0.03"; "" for none."""
-        return ", ".join(f"{name}: {label}" for name, label in self.active.items())
 
     def begin(self, name: str, label: str, request: Any, result: Any) -> None:
         """Marks a fault as active, and records the two events `start-<name>` in the history.

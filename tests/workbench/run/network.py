@@ -20,8 +20,8 @@ from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count
 
-from ..clock import hashed_random, now
-from ..files.journal import Message
+from workbench.clock import hashed_random, now
+from workbench.model.protocol import Message
 
 Receive = Callable[[Message], object]  # returns False if the receiver is dead
 
@@ -73,10 +73,14 @@ class Network:
     """
 
     def __init__(
-        self, latency: Callable[[float], float], seed: int,
-        on_event: Callable[[str, Message], object], is_independent: bool = False,
-        is_simulated: bool = False, is_uneven: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        latency: Callable[[float], float],
+        seed: int,
+        on_event: Callable[[str, Message], object],
+        is_independent: bool = False,
+        is_simulated: bool = False,
+        is_uneven: bool = False,
+    ) -> None:
         self._latency, self._seed, self._on_event = latency, seed, on_event
         self._is_independent, self._is_simulated = is_independent, is_simulated
         self._is_uneven = is_uneven

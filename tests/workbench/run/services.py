@@ -20,15 +20,12 @@ from collections.abc import Callable, Hashable, Mapping
 from functools import partial
 from typing import Any
 
-from ..files import edn
-from ..files.edn import identity
-from ..files.journal import Body, Message
-from .network import Network
+from workbench.model import edn
+from workbench.model.edn import identity
+from workbench.model.protocol import SERVICE_TYPES, Body, Message
+from workbench.run.network import Network
 
 Entries = Mapping[Hashable, Any]  # values by the `identity` of their keys
-KV_TYPES = ("read", "write", "cas")
-# The types of the requests that each service knows.
-SERVICE_TYPES = {"lin-kv": KV_TYPES, "lin-tso": ("ts",), "lww-kv": KV_TYPES, "seq-kv": KV_TYPES}
 SEQ_KV_STATES = 32
 LWW_KV_REPLICAS = 2  # Maelstrom's doc/services.md says 5
 
@@ -157,9 +154,14 @@ class Services(dict[str, Service]):
 
     def __init__(self, rng: random.Random) -> None:
         self.seq_kv = SeqKV(rng)
-        super().__init__({
-            "lin-kv": LinKV(), "lin-tso": LinTSO(), "lww-kv": LwwKV(rng), "seq-kv": self.seq_kv,
-        })  # fmt: skip
+        super().__init__(
+            {
+                "lin-kv": LinKV(),
+                "lin-tso": LinTSO(),
+                "lww-kv": LwwKV(rng),
+                "seq-kv": self.seq_kv,
+            }
+        )
 
 
 def reply_of(name: str, service: Service, message: Message) -> Message | None:

@@ -29,19 +29,20 @@ from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from ..clock import SECOND, Interrupted, interruptible, now
-from ..explain import page, reasons
-from ..files import store
-from ..judge.verdict import get
-from ..run.console import Console
-from ..run.record import Record
-from . import report
-from .attempt import SmallRun, until_failure
-from .failure import Failure, failure_of
-from .finder import POLL_SECONDS, serve
-from .goal import SearchRequest
-from .shared import in_arguments
-from .workers import Background
+from workbench.clock import SECOND, Interrupted, interruptible, now
+from workbench.explain import reasons
+from workbench.model.record import Record
+from workbench.model.verdict import get
+from workbench.report import html
+from workbench.report.console import Console
+from workbench.search import report
+from workbench.search.attempt import SmallRun, until_failure
+from workbench.search.failure import Failure, failure_of
+from workbench.search.finder import POLL_SECONDS, serve
+from workbench.search.goal import SearchRequest
+from workbench.search.shared import in_arguments
+from workbench.search.workers import Background
+from workbench.store import folder as store
 
 MIN_TIME_LIMIT = 10.0  # seconds; a shorter test is over before a search beside it finds much
 MAX_HEAD_START = 3.0  # seconds for which a test waits for the search
@@ -66,7 +67,7 @@ class Search:
         self.best: SmallRun | None = None
         options = test.options
         self._short_test = replace(options, time_limit=MAX_SMALL_TEST_SECONDS)
-        has_operations = options.rate > 0 and not options.is_small
+        has_operations = options.rate > 0 and not options.is_trial
         self._is_enabled = store.wants_report() and options.search != 0 and has_operations
         if self._is_enabled and (path := in_arguments(options)):
             self._disable(path)
@@ -117,7 +118,7 @@ class Search:
                 self._receive()
 
     def _first_fault(self) -> str:
-        findings = self._test.facts.live_findings.values()
+        findings = self._test.metadata.live_findings.values()
         return next((str(finding) for finding in findings if finding.severity == "warning"), "")
 
     def _never_ok(self) -> str:
@@ -137,10 +138,10 @@ class Search:
                 self._disable(shared)
         if self.best:
             with suppress(OSError):  # a full disk costs no verdict
-                shutil.copytree(self.best.folder, self._test.folder / store.SMALL_RUN_FOLDER)
+                shutil.copytree(self.best.folder, self._test.folder / store.COUNTEREXAMPLE_FOLDER)
         self._background.end()
         self._background = None
-        if self.best and not self._test.facts.end:
+        if self.best and not self._test.metadata.end:
             self._tell(f"A small test fails:\n{report.of_small_run(self.best, self._test.folder)}")
             self._was_shown = True
 
@@ -164,13 +165,13 @@ class Search:
             self._console.print("\n".join(["", *lines, ""]))
         if self.best:
             with suppress(OSError):
-                page.write(record.folder / store.SMALL_RUN_FOLDER)
+                html.write(record.folder / store.COUNTEREXAMPLE_FOLDER)
         return self.best
 
     def _is_worth_searching(self, wanted: Failure | None, lines: list[str]) -> bool:
         """Tells whether to search after the test, which has this failure and these lines."""
         record, options = self._test, self._test.options
-        if self.best or not self._is_enabled or record.facts.interruption or self._console.lost:
+        if self.best or not self._is_enabled or record.metadata.interruption or self._console.lost:
             return False
         if wanted:
             is_short = len(record.messages) <= SHORT_RUN_LINES or 0 < len(lines) <= SHORT_RUN_LINES
@@ -208,4 +209,4 @@ def startup_seconds(record: Record) -> float | None:
     """Returns the seconds until the first operation of a run was ok."""
     times = (op.time for op in record.history if op.type == "ok")
     first = next(times, None)
-    return None if first is None else (first - record.facts.start) / SECOND
+    return None if first is None else (first - record.metadata.start) / SECOND

@@ -11,20 +11,21 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from ..clock import SECOND, Stop, core_wait
-from ..explain import contradiction
-from ..explain.failures import failures_in_logs
-from ..explain.judgement import judge_run
-from ..explain.listing import listing
-from ..explain.listing.lines import Line
-from ..files.history import clients
-from ..files.journal import Journal, Message
-from ..run.options import Options, words
-from ..run.record import Record
-from ..run.schedule import Step
-from ..run.test import Runner
-from .failure import Failure, failure_of
-from .trials import MIN_SECONDS, rounded
+from workbench.clock import SECOND, Stop, core_wait
+from workbench.explain import witness
+from workbench.explain.failures import failures_in_logs
+from workbench.model.history import clients
+from workbench.model.journal import Journal
+from workbench.model.options import Options, to_argv
+from workbench.model.protocol import Message
+from workbench.model.record import Record
+from workbench.model.schedule import ScheduledOp
+from workbench.report.trace import listing
+from workbench.report.trace.lines import Line
+from workbench.run.runner import run_test
+from workbench.search.failure import Failure, failure_of
+from workbench.search.trials import MIN_SECONDS, rounded
+from workbench.store.record import write_run
 
 MAX_MESSAGES = 10_000  # of a small test; one that has more is stopped
 CURABLE_ANOMALIES = {"errors", "lost", "lost-write", "unseen"}  # later reads could undo them
@@ -41,8 +42,8 @@ class SmallRun(NamedTuple):
     lines: list[Line]  # of its listing
     why: str
     until_failure: Options  # the same test up to the failure
-    steps: list[Step]  # its operations, but for the last ones
-    guilty: list[Step]  # those that contradict each other
+    steps: list[ScheduledOp]  # its operations, but for the last ones
+    guilty: list[ScheduledOp]  # those that contradict each other
     is_sure: bool  # whether it would fail, too, if its nodes had more time to recover
     repeated: int | None = None  # how many of REPEATS failed in the same way; None if none ran
 
@@ -50,7 +51,7 @@ class SmallRun(NamedTuple):
     def size(self) -> tuple[float, ...]:
         """Orders runs by how much a reader has to read."""
         length = sum(len(line.text) for line in self.lines)
-        return len(self.lines), self.options.time_limit, length, len(words(self.options))
+        return len(self.lines), self.options.time_limit, length, len(to_argv(self.options))
 
 
 class TooLong(Stop):
@@ -68,16 +69,15 @@ class LimitedJournal(Journal):
 
 def attempt(options: Options, folder: Path) -> SmallRun | None:
     """Runs a test in a folder of its own, which stays only if the test fails."""
-    (folder / "node-logs").mkdir(parents=True)
+    folder.mkdir()
     record, small, waited = Record(options, folder, journal=LimitedJournal()), None, core_wait()
     try:
         with _inside(folder):
-            Runner(record).run()
-        judge_run(record)
+            run_test(record)
         # Where the cores are busy, a right node of real time seems to be late.
         is_fair = options.simulate or core_wait() - waited < MAX_CORE_WAIT
-        if (failure := failure_of(record)) and is_fair and not record.facts.interruption:
-            record.write()
+        if (failure := failure_of(record)) and is_fair and not record.metadata.interruption:
+            write_run(record)
             small = _small_run(record, failure)
     except TooLong:
         pass
@@ -88,15 +88,22 @@ def attempt(options: Options, folder: Path) -> SmallRun | None:
 
 
 def _small_run(record: Record, failure: Failure) -> SmallRun:
-    end = (contradiction.end(record) - record.facts.start) / SECOND
+    end = (witness.end(record) - record.metadata.start) / SECOND
     steps = [step for step in record.steps if step.time <= end]
-    errors = (finding.text for finding in failures_in_logs(record.folder, record.facts.early_end))
+    errors = (
+        finding.text for finding in failures_in_logs(record.folder, record.metadata.early_end)
+    )
     return SmallRun(
-        record.options, record.folder, failure, listing(record),
-        why="\n".join([contradiction.sentence(record), *errors]),
-        until_failure=until_failure(record), steps=steps, guilty=_guilty_steps(record, steps),
-        is_sure=bool(record.facts.early_end or {*failure.anomalies} - CURABLE_ANOMALIES),
-    )  # fmt: skip
+        record.options,
+        record.folder,
+        failure,
+        listing(record),
+        why="\n".join([witness.sentence(record), *errors]),
+        until_failure=until_failure(record),
+        steps=steps,
+        guilty=_guilty_steps(record, steps),
+        is_sure=bool(record.metadata.early_end or {*failure.anomalies} - CURABLE_ANOMALIES),
+    )
 
 
 @contextmanager
@@ -111,15 +118,15 @@ def _inside(folder: Path) -> Iterator[None]:
         tempfile.tempdir = None
 
 
-def _guilty_steps(record: Record, steps: Sequence[Step]) -> list[Step]:
+def _guilty_steps(record: Record, steps: Sequence[ScheduledOp]) -> list[ScheduledOp]:
     """Returns the operations in the first reason for the verdict, in the order of their starts."""
     starts = {op.index for op in clients(record.history) if op.type == "invoke"}
-    pairs = [record.operations.get(index, ()) for index in contradiction.indices(record)]
+    pairs = [record.operations.get(index, ()) for index in witness.indices(record)]
     named = {op.index for pair in pairs for op in pair}
     return [step for step, index in zip(steps, sorted(starts), strict=False) if index in named]
 
 
 def until_failure(record: Record) -> Options:
     """Returns the options of a run that ends when its failure has shown itself."""
-    seconds = max(MIN_SECONDS, 1.01 * (contradiction.end(record) - record.facts.start) / SECOND)
+    seconds = max(MIN_SECONDS, 1.01 * (witness.end(record) - record.metadata.start) / SECOND)
     return replace(record.options, time_limit=rounded(min(record.options.time_limit, seconds)))

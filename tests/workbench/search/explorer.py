@@ -8,12 +8,12 @@ from dataclasses import replace
 from functools import cached_property
 from random import Random
 
-from ..run.nodes.program import can_be_simulated
-from ..run.options import Options
-from ..run.workloads import WORKLOADS
-from .attempt import SmallRun
-from .goal import Goal
-from .trials import draw, shrink
+from workbench.model.options import Options
+from workbench.run.program import can_be_simulated
+from workbench.search.attempt import SmallRun
+from workbench.search.goal import Goal
+from workbench.search.trials import draw, shrink
+from workbench.workloads import WORKLOADS
 
 NEW_TEST_SHARE = 0.25  # of the tests, while one that failed is made smaller
 REAL_NODE_SHARE = 0.2  # of the new tests, if the nodes can be simulated

@@ -6,10 +6,10 @@ import re
 from collections.abc import Collection
 from typing import NamedTuple
 
-from ..files.finding import Finding
-from ..judge.verdict import Verdict, get
-from ..run.nodes.advice import UNKNOWN_DEST_TOPIC
-from ..run.record import Record
+from workbench.model.finding import Finding
+from workbench.model.record import Record
+from workbench.model.verdict import Verdict, get
+from workbench.run.validation import UNKNOWN_DEST_TOPIC
 
 INVALID = "invalid history"  # a kind of failure
 NUMBER, EXCERPT = re.compile(r"\d+"), re.compile(r"[\"'{\[\n]")
@@ -35,13 +35,13 @@ def failure_of(record: Record) -> Failure | None:
 
     A few operations may all fail with right nodes, and transactions may not depend on each other.
     """
-    facts = record.facts
-    if rule := facts.broken_rule:
-        if record.options.small and rule.topic == UNKNOWN_DEST_TOPIC:
+    metadata = record.metadata
+    if rule := metadata.violation:
+        if record.options.trial and rule.topic == UNKNOWN_DEST_TOPIC:
             return None  # the program may have written to a node that only the given test has
         return Failure("a node broke a rule", [_name_of(rule)])
-    if facts.crash:
-        return Failure("a node ended", ERROR.findall(facts.crash)) if facts.node else None
+    if metadata.crash:
+        return Failure("a node ended", ERROR.findall(metadata.crash)) if metadata.node else None
     results = get(record.results, "workload")
     anomalies = Verdict(None, results).anomalies
     if get(results, "valid?") is not False or anomalies == NOTHING_TO_JUDGE:

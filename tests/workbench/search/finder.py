@@ -11,12 +11,12 @@ from dataclasses import dataclass, field, replace
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from ..run.options import Options
-from . import workers
-from .attempt import REPEATS, SmallRun, attempt
-from .explorer import Explorer
-from .goal import Goal, SearchRequest
-from .shared import Usage
+from workbench.model.options import Options
+from workbench.search import workers
+from workbench.search.attempt import REPEATS, SmallRun, attempt
+from workbench.search.explorer import Explorer
+from workbench.search.goal import Goal, SearchRequest
+from workbench.search.shared import Usage
 
 POLL_SECONDS = 0.03  # between two looks at a test, and at the cores
 SECONDS_BETWEEN_GUESSES = 1.0  # to prove each guess at once would leave no time to shrink it

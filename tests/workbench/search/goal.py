@@ -7,10 +7,10 @@ import time
 from dataclasses import replace
 from typing import NamedTuple
 
-from ..explain.listing import MAX_LINES
-from ..run.options import Options
-from .attempt import SmallRun
-from .failure import INVALID, Failure
+from workbench.model.options import Options
+from workbench.report.trace import MAX_LINES
+from workbench.search.attempt import SmallRun
+from workbench.search.failure import INVALID, Failure
 
 # So many seconds after the first failure, a run with so many lines is good enough. The user should
 # see a dozen messages while the test still runs, but a long run is better than a long wait.
@@ -37,11 +37,20 @@ class Goal:
     def follow(self, request: SearchRequest) -> None:
         """Takes a new request. The failure that is wanted stays, unless the request names one."""
         self.given = replace(
-            request.given, test_count=1, availability=None, verbose=False,
-            log_stderr=False, log_net_send=False, log_net_recv=False, notes=(), command=(),
-            search=None, small=True, quiet=False,
+            request.given,
+            test_count=1,
+            availability=None,
+            verbose=False,
+            log_stderr=False,
+            log_net_send=False,
+            log_net_recv=False,
+            notes=(),
+            command=(),
+            search=None,
+            trial=True,
+            quiet=False,
             data_dirs=request.given.has_data_dirs,  # even in a trial without kills
-        )  # fmt: skip
+        )
         self.startup = request.startup
         self.deadline = time.monotonic() + request.seconds
         self._wanted = request.wanted or self._wanted

@@ -5,13 +5,13 @@ from __future__ import annotations
 import shlex
 from pathlib import Path
 
-from ..explain import listing, page
-from ..files import store
-from ..run import options
-from ..run.arguments import program
-from ..run.record import Record
-from .attempt import REPEATS, SmallRun
-from .failure import failure_of
+from workbench.model.options import launcher, to_argv
+from workbench.model.record import Record
+from workbench.report import html
+from workbench.report import trace as listing
+from workbench.search.attempt import REPEATS, SmallRun
+from workbench.search.failure import failure_of
+from workbench.store import folder as store
 
 MAX_MESSAGES = 100_000  # of a run that is listed itself
 MAX_COMMAND_CHARS = 1_000  # a longer command is only on the page
@@ -26,7 +26,7 @@ def of_given_run(record: Record) -> list[str]:
         return []
     if failure_of(record):
         return listing.abridged(listing.listing(record))
-    lines = [] if record.facts.early_end else listing.abridged(listing.failed_operation(record))
+    lines = [] if record.metadata.early_end else listing.abridged(listing.failed_operation(record))
     heading = "An operation that was not ok, with all messages meanwhile:"
     return [heading, "", *lines] if 0 < len(lines) <= listing.MAX_LINES else []
 
@@ -36,9 +36,9 @@ def of_small_run(run: SmallRun, folder: Path) -> str:
 
     `folder` is that of the given test.
     """
-    command = shlex.join([program(), "test", *options.words(run.options)])
+    command = shlex.join([launcher(), "test", *to_argv(run.options)])
     if len(command) >= MAX_COMMAND_CHARS:
-        report = folder.relative_to(Path.cwd()) / store.SMALL_RUN_FOLDER / page.FILE_NAME
+        report = folder.relative_to(Path.cwd()) / store.COUNTEREXAMPLE_FOLDER / html.FILE_NAME
         command = f"The command is in {report}."
     if run.repeated is None:
         advice = f"To try it again:\n{command}"

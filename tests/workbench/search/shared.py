@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from ..run.options import Options
+from workbench.model.options import Options
 
 PROC = "/proc"
 SECONDS_BETWEEN_SCANS, MAX_SCANS = 0.4, 5

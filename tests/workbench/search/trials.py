@@ -7,10 +7,10 @@ from dataclasses import replace
 from itertools import islice
 from random import Random
 
-from ..run import schedule
-from ..run.options import Options, parser
-from ..run.schedule import Step
-from ..run.workloads import WORKLOADS
+from workbench.model import schedule
+from workbench.model.options import DEFAULTS, Options
+from workbench.model.schedule import ScheduledOp
+from workbench.workloads import WORKLOADS
 
 LATENCIES_MS = 5.0, 20.0, 50.0  # mean ones; a message takes at most twice as long
 MAX_SIZE = 30  # a test of some size has up to 4 times as many operations
@@ -43,9 +43,12 @@ def draw(given: Options, rng: Random, startup: float = 0, min_size: float = 1) -
     if not is_quick and rng.random() < GIVEN_SHAPE_SHARE:  # a bug may need such a load
         seconds = min(given.time_limit, startup + 10 * size / (given.rate or 1))
         return replace(
-            given, seed=rng.randrange(100_000), time_limit=rounded(seconds), latency=latency,
+            given,
+            seed=rng.randrange(100_000),
+            time_limit=rounded(seconds),
+            latency=latency,
             latency_dist=dist,
-        )  # fmt: skip
+        )
     nodes = min(given.node_count, rng.choice([1, 2, 2, 3, 3, 1 + int(2 * size)]))
     nemesis = given.nemesis if rng.random() < FAULTY_SHARE else ()
     seconds = rng.choice([0.1, 0.2, 0.5] if is_quick else [0.5, 1.0, 2.0, 4.0])
@@ -53,23 +56,33 @@ def draw(given: Options, rng: Random, startup: float = 0, min_size: float = 1) -
     is_idle = nemesis and rng.random() < IDLE_SHARE  # some bugs show only when clients are idle
     count = rng.uniform(1, 4 * (min(size, 2) if is_idle else size) + 1)
     test = replace(
-        given, seed=rng.randrange(100_000), node_count=nodes,
+        given,
+        seed=rng.randrange(100_000),
+        node_count=nodes,
         concurrency=nodes * WORKLOADS[given.workload].threads_per_node * rng.choice([1, 1, 2, 4]),
-        time_limit=rounded(startup + seconds), rate=rounded(count / seconds),
-        latency=latency, latency_dist=dist, nemesis=nemesis,
-    )  # fmt: skip
+        time_limit=rounded(startup + seconds),
+        rate=rounded(count / seconds),
+        latency=latency,
+        latency_dist=dist,
+        nemesis=nemesis,
+    )
     if nemesis:
         test = replace(test, nemesis_interval=rounded(seconds * rng.choice([0.1, 0.25, 0.5])))
     if WORKLOADS[given.workload].knows("txn"):
         test = replace(
-            test, key_count=rng.choice([1, 2, given.key_count]),
+            test,
+            key_count=rng.choice([1, 2, given.key_count]),
             max_txn_length=rng.choice([1, 2, given.max_txn_length]),
-        )  # fmt: skip
+        )
     return test
 
 
 def shrink(
-    failed: Options, steps: Sequence[Step], guilty: Sequence[Step], rng: Random, tried: int = 0
+    failed: Options,
+    steps: Sequence[ScheduledOp],
+    guilty: Sequence[ScheduledOp],
+    rng: Random,
+    tried: int = 0,
 ) -> Iterator[Options]:
     """Yields tests that do less than one that failed: great steps first (delta debugging).
 
@@ -84,10 +97,12 @@ def shrink(
         yield replace(test, seed=rng.randrange(100_000))
 
 
-def _smaller(failed: Options, steps: Sequence[Step], guilty: Sequence[Step]) -> Iterator[Options]:
+def _smaller(
+    failed: Options, steps: Sequence[ScheduledOp], guilty: Sequence[ScheduledOp]
+) -> Iterator[Options]:
     nodes, clients = failed.node_count, failed.concurrency // failed.node_count
     fewest = WORKLOADS[failed.workload].threads_per_node
-    defaults = {name: parser().get_default(name) for name in GENERATOR_OPTIONS}
+    defaults = {name: DEFAULTS[name] for name in GENERATOR_OPTIONS}
     test = replace(failed, operations=schedule.text(steps), **defaults) if steps else failed
     if steps:  # nodes may fail by themselves
         yield replace(test, operations="", rate=0)
@@ -106,11 +121,11 @@ def _smaller(failed: Options, steps: Sequence[Step], guilty: Sequence[Step]) -> 
     for fewer_steps in _parts(steps):
         yield replace(test, operations=schedule.text(fewer_steps))
     for name in NETWORK_OPTIONS:
-        if getattr(test, name) != (default := parser().get_default(name)):
+        if getattr(test, name) != (default := DEFAULTS[name]):
             yield replace(test, **{name: default})
 
 
-def _parts(steps: Sequence[Step]) -> Iterator[list[Step]]:
+def _parts(steps: Sequence[ScheduledOp]) -> Iterator[list[ScheduledOp]]:
     """Yields the steps without a half, a quarter, and so on; then without one micro-operation."""
     size = len(steps)
     while size := size // 2:
@@ -123,14 +138,15 @@ def _parts(steps: Sequence[Step]) -> Iterator[list[Step]]:
                 yield [*steps[:number], step._replace(value=rest), *steps[number + 1 :]]
 
 
-def _faster(test: Options, steps: Sequence[Step], start: float, factor: float) -> Options:
+def _faster(test: Options, steps: Sequence[ScheduledOp], start: float, factor: float) -> Options:
     """Returns the same test from this time on, and so many times as fast."""
     sooner = [step._replace(time=max(0, step.time - start) / factor) for step in steps]
     return replace(
-        test, operations=schedule.text(sooner),
+        test,
+        operations=schedule.text(sooner),
         time_limit=rounded(max(MIN_SECONDS, (test.time_limit - start) / factor)),
         nemesis_interval=rounded(test.nemesis_interval / factor),
-    )  # fmt: skip
+    )
 
 
 def rounded(number: float) -> float:

@@ -14,8 +14,8 @@ from multiprocessing.context import ForkProcess
 from pathlib import Path
 from weakref import finalize
 
-from ..clock import STOP_SIGNALS
-from ..run.nodes.guard import Guard, guard, guards
+from workbench.clock import STOP_SIGNALS
+from workbench.run.guard import Guard, guard, guards
 
 MAX_BYTES = 1 << 30  # of memory, for all small tests together
 LARGE_TEST_BYTES = MAX_BYTES / 4

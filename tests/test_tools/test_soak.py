@@ -1,0 +1,78 @@
+"""The soak: a mutant is found, the printed command repeats it, and Ctrl-C ends all workers."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from distributed import LocalCluster
+
+from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable
+
+MAJORITY = "node_count // 2 + 1"
+
+
+def soak(folder: Path, *words: object) -> subprocess.Popen[str]:
+    return subprocess.Popen(
+        [sys.executable, "-m", "tools.soak", "--workers", "2", *map(str, words)],
+        cwd=folder,
+        env={**ENVIRONMENT, "PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}"},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+
+
+@pytest.fixture
+def mutant(tmp_path: Path) -> Path:
+    """A raft.py with a majority that is one short."""
+    text = (ROOT / "raft.py").read_text()
+    assert text.count(MAJORITY) == 1
+    mutant = text.replace(MAJORITY, "max(1, node_count // 2)")
+    return runnable(tmp_path / "mutant.py", mutant)
+
+
+def test_a_mutant_is_found_and_the_printed_command_repeats_it(tmp_path: Path, mutant: Path) -> None:
+    process = soak(tmp_path, "--bin", mutant, "--first", 6, "--seeds", 2)
+    out, _ = process.communicate()
+    assert process.returncode == 1, out
+    failure = re.search(r"seed \d+ \(\w+\): (.*)\n(?s:.*?)    \./maelstrom (.*)", out)
+    assert failure
+    status, again, _ = maelstrom(tmp_path, *shlex.split(failure[2]))
+    assert status == 1 and failure[1] in again
+
+
+def test_dask_workers_run_the_seeds_even_if_one_of_them_is_killed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYTHONPATH", f"{ROOT}:{ROOT / 'tests'}")
+    with LocalCluster(  # type: ignore[no-untyped-call]
+        n_workers=2, threads_per_worker=1, dashboard_address=None
+    ) as cluster:
+        words = "--bin", ROOT / "raft.py", "--first", 4, "--seeds", 4
+        begun = soak(tmp_path, *words, "--dask", cluster.scheduler_address)
+        os.kill(next(iter(cluster.workers.values())).pid, signal.SIGKILL)
+        out, _ = begun.communicate()
+    assert begun.returncode == 0 and "4 of 4 seeds" in out, out
+
+
+def test_a_soak_without_snapshots_or_recoveries_fails(tmp_path: Path) -> None:
+    text = (ROOT / "raft.py").read_text().replace("installed a snapshot", "")
+    process = soak(tmp_path, "--bin", runnable(tmp_path / "silent.py", text), "--seeds", 1)
+    out, _ = process.communicate()
+    assert process.returncode == 1 and "No seed failed.\n0 snapshots installed" in out
+
+
+def test_ctrl_c_ends_all_workers(tmp_path: Path, mutant: Path) -> None:
+    begun = soak(tmp_path, "--bin", mutant, "--first", 6, "--seeds", 10_000)
+    assert begun.stdout and begun.stdout.readline()  # a seed that has failed, or the progress
+    begun.send_signal(signal.SIGINT)
+    out, _ = begun.communicate()  # the workers hold its stdout open, so they have ended, too
+    assert begun.returncode == 130, out
+    assert "Stopped by SIGINT" in out and "Traceback" not in out

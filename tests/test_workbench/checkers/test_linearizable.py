@@ -1,0 +1,399 @@
+"""The checker of lin-kv against brute force, recorded histories, and the rules of its docstring."""
+
+from __future__ import annotations
+
+import csv
+import itertools
+import random
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from workbench.checkers.linearizable import check, first_values
+from workbench.checkers.register import Assumptions, Register, Rule, analyse
+from workbench.model.edn import Keyword, dumps
+from workbench.model.history import HistoryError, Op
+from workbench.model.options import CAS_MISMATCH
+from workbench.model.verdict import get
+from workbench.store.history import read_history
+
+ETCD = Path(__file__).resolve().parents[4] / "shared" / "histories"
+
+
+def history(*lines: str) -> list[Op]:
+    """Events from lines like `0 invoke write 4`, `0 ok write 4`, `1 fail cas 2,3 22`."""
+    events = []
+    for index, line in enumerate(lines):
+        process, type, f, text, *error = line.split()
+        numbers = [None if part == "nil" else int(part) for part in text.split(",")]
+        value = numbers if f == "cas" else numbers[0]
+        code = [int(error[0]), "text"] if error else None
+        events.append(Op(int(process), type, f, value, index * 10**6, index, code))
+    return events
+
+
+def simulated(rng: random.Random, count: int, threads: int, unknown: float = 0) -> list[Op]:
+    """Makes a linearizable history of a register.
+
+    An operation takes effect at a random moment before its completion. With the probability
+    `unknown` it ends without an answer, before or after its effect.
+    """
+    state: int | None = None
+    processes = [*range(threads)]
+    busy: dict[int, tuple[str, Any, tuple[str, Any, Any] | None]] = {}  # f, argument, completion
+    ops: list[Op] = []
+    while count or busy:
+        thread = rng.randrange(threads)
+        if thread not in busy and count:
+            count -= 1
+            f = rng.choice(["read", "write", "cas"])
+            old, new = rng.randrange(3), rng.randrange(3)
+            value = {"read": None, "write": new, "cas": [old, new]}[f]
+            busy[thread] = f, value, None
+            ops.append(Op(processes[thread], "invoke", f, value, 0, len(ops)))
+        elif thread in busy:
+            f, value, completion = busy[thread]
+            if completion and completion[0] == "ok" and rng.random() < unknown:
+                completion = "info", value, None
+            if completion or rng.random() < unknown:
+                type, result, error = completion or ("info", value, None)
+                del busy[thread]
+                ops.append(Op(processes[thread], type, f, result, 0, len(ops), error))
+                processes[thread] += threads if type == "info" else 0
+            elif f == "read":
+                busy[thread] = f, value, ("ok", state, None)
+            elif f == "cas" and state != value[0]:
+                busy[thread] = f, value, ("fail", value, 20 if state is None else 22)
+            else:
+                busy[thread] = f, value, ("ok", value, None)
+                state = value if f == "write" else value[1]
+    return ops
+
+
+def spoilt(rng: random.Random, ops: list[Op]) -> list[Op]:
+    """Changes the result of a read, if there is one."""
+    reads = [op for op in ops if (op.type, op.f) == ("ok", "read")]
+    victim = rng.choice(reads) if reads else None
+    return [replace(op, value=rng.randrange(3)) if op is victim else op for op in ops]
+
+
+def brute_force(ops: list[Op]) -> bool:
+    """Tries every order of every choice of unknown operations."""
+    register = Register(ops)
+    choices = (
+        chosen
+        for count in range(len(register.unknown) + 1)
+        for chosen in itertools.combinations(register.unknown, count)
+    )
+    return any(
+        any(map(is_legal, itertools.permutations([*register.known, *chosen]))) for chosen in choices
+    )
+
+
+def is_legal(order: Iterable[Rule]) -> bool:
+    """Tells whether an order respects real time and the register."""
+    state, latest_start = 0, -1
+    for rule in order:
+        end = rule.operation.end_index
+        if (end is not None and end < latest_start) or not rule.allows(state):
+            return False
+        latest_start = max(latest_start, rule.operation.start_index)
+        state = state if rule.next_state is None else rule.next_state
+    return True
+
+
+def test_agrees_with_brute_force_on_2000_small_histories() -> None:
+    rng = random.Random(7)
+    seen: Counter[bool] = Counter()
+    for _ in range(2000):
+        ops = spoilt(rng, simulated(rng, rng.randint(3, 6), rng.randint(2, 4), unknown=0.1))
+        expected = brute_force(ops)
+        assert analyse(ops).valid is expected, ops
+        seen[expected] += 1
+    assert min(seen[True], seen[False]) > 300
+
+
+@pytest.mark.skipif(not ETCD.is_dir(), reason="the recorded logs of etcd are not in ../shared")
+def test_agrees_with_the_verdicts_on_recorded_histories() -> None:
+    with (ETCD / "verdicts.csv").open() as rows:
+        for row in csv.DictReader(rows):
+            ops = read_history(ETCD / row["file"])
+            verdict = check(ops, 10**6, Assumptions(None, CAS_MISMATCH))
+            assert verdict.valid is (row["linearizable"] == "true"), row["file"]
+
+
+def test_judges_5000_operations_of_which_some_are_unknown() -> None:
+    ops = simulated(random.Random(1), 5_000, 10, unknown=0.0005)
+    assert any(op.type == "info" for op in ops)
+    assert analyse(ops).valid is True
+    late = history("99 invoke write 7", "99 ok write 7", "98 invoke read nil", "98 ok read 8")
+    moved = [replace(op, index=len(ops) + op.index) for op in late]
+    assert analyse(ops + moved).valid is False
+
+
+WROTE_NULL = ["0 invoke write nil", "0 ok write nil"]
+WROTE_1 = ["0 invoke write 1", "0 ok write 1"]
+
+
+@pytest.mark.parametrize(
+    ("valid", "lines"),
+    [
+        (True, ["0 invoke read nil", "0 ok read nil"]),
+        (True, ["0 invoke read nil", "0 fail read nil 20"]),
+        (False, [*WROTE_1, "1 invoke read nil", "1 fail read nil 20"]),
+        (True, [*WROTE_1, "1 invoke read nil", "1 fail read nil 11"]),
+        (False, [*WROTE_1, "1 invoke cas 2,3", "1 fail cas 2,3 20"]),
+        (True, [*WROTE_1, "1 invoke cas 2,3", "1 fail cas 2,3 22"]),
+        (False, [*WROTE_1, "1 invoke cas 1,3", "1 fail cas 1,3 22"]),
+        (True, [*WROTE_1, "1 invoke cas 1,3", "1 fail cas 1,3"]),
+        (True, [*WROTE_1, "1 invoke cas 1,3", "1 fail cas 1,3 11"]),
+        (
+            False,
+            [*WROTE_1, "1 invoke write 2", "1 fail write 2 11", "2 invoke read nil", "2 ok read 2"],
+        ),
+        (
+            True,
+            [
+                *WROTE_1,
+                "1 invoke write 2",
+                "1 info write 2",
+                "2 invoke read nil",
+                "2 ok read 1",
+                "2 invoke read nil",
+                "2 ok read 2",
+            ],
+        ),
+        (
+            False,
+            [
+                *WROTE_1,
+                "1 invoke write 2",
+                "1 info write 2",
+                "2 invoke read nil",
+                "2 ok read 2",
+                "2 invoke read nil",
+                "2 ok read 1",
+            ],
+        ),
+        (True, [*WROTE_1, "1 invoke write 2", "2 invoke read nil", "2 ok read 2"]),
+        # null is a value to error 20, while a read of nil may mean that there is none.
+        (False, [*WROTE_NULL, "1 invoke read nil", "1 fail read nil 20"]),
+        (True, [*WROTE_NULL, "1 invoke read nil", "1 ok read nil"]),
+        (True, [*WROTE_NULL, "1 invoke cas nil,2", "1 ok cas nil,2"]),
+        (False, [*WROTE_1, "1 invoke read nil", "1 ok read nil"]),
+        # An operation that is pending all the time takes effect once.
+        (
+            False,
+            [
+                "0 invoke write 1",
+                "1 invoke write 2",
+                "2 invoke read nil",
+                "2 ok read 1",
+                "2 invoke read nil",
+                "2 ok read 2",
+                "2 invoke read nil",
+                "2 ok read 1",
+                "0 ok write 1",
+                "1 ok write 2",
+            ],
+        ),
+        # An error that does not fit the operation says no more than any other.
+        (True, [*WROTE_1, "1 invoke read nil", "1 fail read nil 22"]),
+        (True, [*WROTE_1, "1 invoke write 1", "1 fail write 1 22"]),
+    ],
+)
+def test_each_completion_says_something(valid: bool, lines: list[str]) -> None:
+    assert analyse(history(*lines)).valid is valid
+
+
+@pytest.mark.parametrize(
+    ("lines", "why"),
+    [
+        (
+            [*WROTE_1, "1 invoke read nil", "1 fail read nil 20"],
+            "process 1's read found nothing, but the register held 1: written by process 0, at "
+            "event 0; the read was at 0.002 s (event 2)",
+        ),
+        (
+            [*WROTE_1, "1 invoke cas 1,3", "1 fail cas 1,3 22"],
+            "process 1's cas 1 to 3 failed, but the register held 1",
+        ),
+        (
+            [*WROTE_1, "1 invoke cas 2,4", "1 ok cas 2,4"],
+            "process 1's cas 2 to 4 succeeded, but the register held 1",
+        ),
+        (
+            ["0 invoke read nil", "0 ok read 1"],
+            "process 0's read found 1, but the register was absent: nothing was written before",
+        ),
+        (
+            [
+                "1 invoke write 1",
+                "2 invoke write 2",
+                "1 ok write 1",
+                "2 ok write 2",
+                "0 invoke read nil",
+                "0 ok read 9",
+            ],
+            "the register held 1: written by process 1, at event 0, or held 2: written by "
+            "process 2, at 0.001 s (event 1); the read",
+        ),
+        (
+            [f"{n} {type} write {n}" for type in ("invoke", "ok") for n in (1, 2, 3)]
+            + ["0 invoke read nil", "0 ok read 9"],
+            "process 0's read found 9, but the register held 1, 2 or 3; the read was at",
+        ),
+        (
+            [
+                *(f"{n} {type} write {n}" for n in (3, 4, 5) for type in ("invoke", "info")),
+                *WROTE_1,
+                "1 invoke read nil",
+                "1 ok read 9",
+            ],
+            "held 1: written by process 0, at 0.006 s (event 6), or another "
+            "value, since 3 writes had "
+            "an unknown outcome; the read",
+        ),
+        (
+            [
+                *WROTE_1,
+                "0 invoke write 2",
+                "1 invoke read nil",
+                "1 ok read 2",
+                "2 invoke read nil",
+                "2 ok read 1",
+                "0 ok write 2",
+            ],
+            "process 2's read found 1, but the register held 2: written by process 0, at 0.002 s "
+            "(event 2), and found by process 1, at 0.003 s (event 3); the read",
+        ),
+        (
+            [*WROTE_1, "1 invoke write 6", "1 fail write 6 13", "2 invoke read nil", "2 ok read 6"],
+            "; process 1's write 6, at 0.002 s (event 2), had failed: if it may have happened, it "
+            "must end as :info, as it does after error 13",
+        ),
+    ],
+)
+def test_a_contradiction_is_told_with_the_values_held_and_their_writers(
+    lines: list[str], why: str
+) -> None:
+    assert why in analyse(history(*lines)).why
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["1 invoke write 6", "1 fail write 6 13", "1 invoke write 6", "1 ok write 6", *WROTE_1],
+        ["1 invoke cas 5,6", "1 fail cas 5,6 22"],
+    ],
+)
+def test_a_failed_write_is_not_blamed_if_the_value_may_come_from_elsewhere(
+    lines: list[str],
+) -> None:
+    why = analyse(history(*WROTE_1, *lines, "2 invoke read nil", "2 ok read 6")).why
+    assert "found 6" in why and "had failed" not in why
+
+
+@pytest.mark.parametrize(
+    "ignored", [["1 invoke cas 1,3", "1 fail cas 1,3 22"], ["1 invoke read nil", "1 ok read nil"]]
+)
+def test_errors_and_reads_of_nil_that_knossos_ignores_only_warn(ignored: list[str]) -> None:
+    verdict = check(history(*WROTE_1, *ignored))
+    assert (verdict.valid, verdict.why) == (True, [])
+    assert verdict.warnings[0].endswith("checker ignores errors 20 and 22, and reads of nil")
+    verdict = check(history(*WROTE_1, *ignored, "2 invoke read nil", "2 ok read 5"))
+    assert (verdict.valid, verdict.warnings) == (False, [])
+    assert verdict.why[0].startswith("process 2's read found 5, but")
+
+
+@pytest.mark.parametrize("f", ["read nil", "cas 1,2"])
+def test_error_20_after_a_write_is_invalid_unless_lenient(f: str) -> None:
+    ops = history(*WROTE_1, f"1 invoke {f}", f"1 fail {f} 20")
+    verdict = check(ops)
+    assert verdict.valid is False and "--lenient" in verdict.why[0]
+    verdict = check(ops, lenient=True)
+    assert verdict.valid and verdict.warnings
+
+
+def test_results_have_the_final_configuration_of_each_key() -> None:
+    ops = history(*WROTE_1, "1 invoke write 4", "0 invoke cas 1,3", "0 ok cas 1,3")
+    assert dumps(get(check(ops).results, "results", None, "linearizable")) == (
+        "{:valid? true, :configs ({:model #knossos.model.CASRegister{:value 3}, "
+        ":last-op {:process 0, :type :ok, :f :cas, :value [1 3], :index 4, :time 4000000}, "
+        ":pending [{:process 1, :type :invoke, :f :write, :value 4, :index 2, :time 2000000}]}), "
+        ":final-paths ()}"
+    )
+
+
+def test_a_cas_that_failed_without_an_error_may_mean_a_mismatch() -> None:
+    ops = history(*WROTE_1, "1 invoke cas 1,3", "1 fail cas 1,3")
+    assert check(ops, assumptions=Assumptions(failed_cas=CAS_MISMATCH)).valid is False
+
+
+def test_a_register_may_start_with_a_value() -> None:
+    read_0 = history("0 invoke read nil", "0 ok read 0")
+    assert analyse(read_0, assumptions=Assumptions(0)).valid is True
+    assert analyse(read_0, assumptions=Assumptions(False)).valid is False
+    assert "held 1: its initial value" in analyse(read_0, assumptions=Assumptions(1)).why
+
+
+def test_first_values_are_those_that_no_write_can_have_brought() -> None:
+    ops = history(
+        "0 invoke read nil",
+        "0 ok read 3",
+        "1 invoke cas 4,5",
+        "2 invoke read nil",
+        "1 ok cas 4,5",
+        "2 ok read 6",
+        "3 invoke read nil",
+        "3 ok read 7",
+    )
+    assert first_values(ops) == [3, 4, 6]
+
+
+@pytest.mark.parametrize(
+    ("error", "valid"),
+    [
+        (20, False),
+        (Keyword("key-does-not-exist"), False),
+        ([Keyword("key-does-not-exist"), "not found"], False),
+        ([], True),
+        ({"code": 20}, True),
+    ],
+)
+def test_errors_are_known_by_name_and_by_code(error: object, valid: bool) -> None:
+    ops = history(*WROTE_1, "1 invoke read nil")
+    assert analyse([*ops, Op(1, "fail", "read", None, 3, 3, error)]).valid is valid
+
+
+def test_keys_are_judged_one_by_one_and_invalid_ones_are_drawn() -> None:
+    good = history(*WROTE_1, "1 invoke read nil", "1 ok read 1")
+    bad = history(*WROTE_1, "1 invoke read nil", "1 ok read 3")
+    ops = [
+        replace(op, process=10 * key + int(op.process), value=[key, op.value], index=index)
+        for index, (key, op) in enumerate([(0, op) for op in good] + [(1, op) for op in bad])
+    ]
+    verdict = check(ops)
+    assert verdict.results[Keyword("failures")] == [1]
+    assert verdict.why[0].startswith("process 11's read found 3, but key 1 held 1: written by")
+    assert list(verdict.files) == ["independent/1/linear.svg"]
+    assert "After write 1: read found 3" in verdict.files["independent/1/linear.svg"]
+
+
+@pytest.mark.parametrize(("count", "budget"), [(100, 10), (2000, 20_000)])
+def test_a_search_beyond_its_budget_is_unknown(count: int, budget: int) -> None:
+    begun = [Op(n, "invoke", "write", n, 0, n) for n in range(count)]
+    ended = [Op(n, "ok", "write", n, 0, count + n) for n in range(count)]
+    late = [Op(0, "invoke", "read", None, 0, 2 * count), Op(0, "ok", "read", -1, 0, 2 * count + 1)]
+    verdict = check([*begun, *ended, *late], budget)
+    assert verdict.valid is None
+    assert f"budget of {budget:,} configurations" in verdict.why[0]
+
+
+def test_an_operation_of_another_workload_is_no_register() -> None:
+    with pytest.raises(HistoryError, match="cannot check :echo"):
+        check(history("0 invoke echo 1"))

@@ -1,0 +1,135 @@
+"""The checkers agree with those of the real Maelstrom, in each column of their verdicts."""
+
+from __future__ import annotations
+
+import csv
+import gzip
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from workbench.model.edn import dumps
+from workbench.model.history import Op, clients, paired
+from workbench.model.options import Settings
+from workbench.model.verdict import Results, get
+from workbench.store.history import histories
+from workbench.workloads import check_history
+
+HISTORIES = Path(__file__).parents[1] / "testdata" / "histories"
+WORKLOADS = sorted(path.name.removesuffix(".csv.gz") for path in HISTORIES.glob("*.csv.gz"))
+FAULTS = ("duplicated", "errors", "lost", "never-read", "stale")  # lists of them in the results
+
+
+def anomalies(results: Results) -> str:
+    named = get(results, "anomaly-types") or get(results, "error-types")
+    return words(named) if named else " ".join(fault for fault in FAULTS if get(results, fault))
+
+
+def words(values: Any) -> str:
+    return " ".join(sorted(dumps(value).removeprefix(":") for value in values or ()))
+
+
+def counts(results: Results) -> str:
+    """Counts the cases of each error type of kafka."""
+    types = [type for type in get(results, "error-types") if type.name != "unseen"]
+    return " ".join(f"{type.name}={get(results, type, 'count')}" for type in types)
+
+
+def entry(name: str) -> Callable[[Results], str]:
+    """Reads a number, or a list in its order."""
+
+    def read(results: Results) -> str:
+        value = get(results, name)
+        return " ".join(map(dumps, value)) if isinstance(value, list) else dumps(value)
+
+    return read
+
+
+COLUMNS: dict[str, Callable[[Results], str]] = {
+    "valid": lambda results: words([get(results, "valid?")]),
+    "anomalies": anomalies,
+    "not": lambda results: words(get(results, "not")),
+    "bad": lambda results: words(get(results, "bad-error-types")),
+    "counts": counts,
+    "acceptable": lambda results: " ".join(
+        f"{low}..{high}" for low, high in get(results, "acceptable")
+    ),
+    "error_count": lambda results: str(len(get(results, "errors") or [])),
+    "attempted": entry("attempted-count"),
+    "acknowledged": entry("acknowledged-count"),
+    **{
+        name: entry(name.replace("_", "-"))
+        for name in (
+            "duplicated_count",
+            "attempt_count",
+            "stable_count",
+            "lost_count",
+            "never_read_count",
+            "stale_count",
+            "lost",
+            "never_read",
+            "stale",
+            "final_reads",
+        )
+    },
+}
+
+
+def _is_spared(row: dict[str, str], ops: list[Op]) -> bool:
+    """Tells whether a history is judged here although the real checker crashes on it.
+
+    It was cut off while operations were running, or a poll of kafka returned an empty list.
+    """
+    is_open = len([*paired(clients(ops))]) < sum(op.type == "invoke" for op in clients(ops))
+    return is_open or row["error"] == "IndexOutOfBoundsException"
+
+
+def _is_unjudged(workload: str, ops: list[Op]) -> bool:
+    """Tells whether the real checker has judged nothing, and so calls a history valid.
+
+    No operation was ok, or no final read of a counter. Here such a history is unknown, or invalid.
+    """
+    done = [op for op in clients(ops) if op.type == "ok"]
+    return not done or ("counter" in workload and not any(op.extra("final?") for op in done))
+
+
+@pytest.mark.parametrize(("lenient", "column"), [(False, "valid_with_not_found"), (True, "valid")])
+def test_lin_kv_verdicts_are_those_of_knossos(lenient: bool, column: str) -> None:
+    recorded = [history.ops() for history in histories(HISTORIES / "lin-kv.edn.gz")]
+    with gzip.open(HISTORIES / "lin-kv.csv.gz", "rt", newline="") as file:
+        for ops, row in zip(recorded, csv.DictReader(file), strict=True):
+            verdict = check_history("lin-kv", ops, Settings(lenient=lenient))
+            expected = None if _is_unjudged("lin-kv", ops) else row[column] == "true"
+            assert verdict.valid is expected, row
+            if lenient:
+                assert words(get(verdict.results, "failures")) == words(
+                    map(int, row["failures"].split())
+                )
+
+
+@pytest.mark.parametrize("workload", [name for name in WORKLOADS if name != "lin-kv"])
+def test_verdicts_are_those_of_the_real_checkers(workload: str) -> None:
+    recorded = [history.ops() for history in histories(HISTORIES / f"{workload}.edn.gz")]
+    with gzip.open(HISTORIES / f"{workload}.csv.gz", "rt", newline="") as file:
+        for row in csv.DictReader(file):
+            settings = Settings(consistency_models=(row["model"],)) if row["model"] else None
+            ops = recorded[int(row["line"]) - 1]
+            verdict = check_history(workload, ops, settings)
+            assert bool(verdict.why) is (verdict.valid is not True), row
+            dumps(verdict.results)
+            if row["error"]:  # the real checker crashed
+                assert verdict.valid is None or _is_spared(row, ops), row
+            else:
+                columns = row.keys() & COLUMNS.keys()
+                if row["model"]:  # the examples of cycles, and so their types, are our own
+                    columns -= {"anomalies"}
+                    assert bool(anomalies(verdict.results)) is bool(row["anomalies"]), row
+                if row["valid"] == "true" and _is_unjudged(workload, ops):
+                    columns -= {"valid"}
+                    assert verdict.valid is not True
+                ours = {name: COLUMNS[name](verdict.results) for name in columns}
+                row["counts"] = re.sub(r" ?unseen=\d+", "", row.get("counts", "")).strip()
+                assert ours == {name: row[name] for name in columns}, row

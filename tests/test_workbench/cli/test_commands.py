@@ -1,0 +1,507 @@
+"""The commands as users meet them: exit statuses, the terminal, the files in store/, and faults of
+the machine."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import pty
+import re
+import resource
+import signal
+import struct
+import subprocess
+import sys
+import termios
+from pathlib import Path
+
+import pytest
+
+from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable, started
+from workbench import explain
+from workbench.checkers.stats import stats
+from workbench.cli import check, command_line, report
+from workbench.cli import main as cli
+from workbench.clock import MILLISECOND, SECOND
+from workbench.explain.failures import failures_in_logs
+from workbench.model import edn
+from workbench.model.edn import Keyword
+from workbench.model.history import Op
+from workbench.model.record import Record
+from workbench.report import html
+from workbench.report.console import GREEN, Console, Progress
+from workbench.report.summary import summary
+from workbench.run.runner import Runner
+from workbench.store import folder as store
+from workbench.store.history import read_history
+from workbench.store.record import write_run
+from workbench.store.roles import State
+from workbench.workloads import check_run
+
+RAFT = ["--bin", str(ROOT / "raft.py"), "--node-count", "1", "--seed", "1"]
+SHORT = ["test", *RAFT, "--simulate", "--rate", "20", "--time-limit", "5"]
+LONG = ["test", *RAFT, "--rate", "100", "--time-limit", "1000"]
+GOOD = "\n\n\nEverything looks good! ヽ(‘ー`)ノ\n"  # noqa: RUF001 (Maelstrom's own)
+BAD = "\n\n\nAnalysis invalid! (ﾉಥ益ಥ）ﾉ ┻━┻\n"  # noqa: RUF001
+# A node whose second reply has a field too much, which the real Maelstrom does not mind.
+CARELESS = """\
+from node import Node
+node = Node()
+@node.on("generate")
+def generate(msg):
+    number = msg["body"]["msg_id"]
+    body = {"type": "generate_ok", "id": msg["src"] + str(number)}
+    node.reply(msg, body | ({"at": 7} if number == 2 else {}))
+node.main()
+"""
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The working directory of each test."""
+    monkeypatch.chdir(tmp_path)
+    return tmp_path
+
+
+# A run
+
+
+def test_a_good_run_has_status_0_and_leaves_its_files(folder: Path) -> None:
+    status, out, _ = maelstrom(folder, *SHORT)
+    assert status == 0 and out.endswith(GOOD)
+    latest = folder / "store" / "latest"
+    assert latest.resolve() == (folder / "store" / "lin-kv" / "latest").resolve()
+    assert f"The results are in {latest.resolve().relative_to(folder)}" in out
+    files = {path.name for path in latest.iterdir()}
+    assert files == {"history.edn", "history.txt", "jepsen.log", "node-logs", "results.edn"}
+    written = (latest / "results.edn").read_text()
+    assert written.startswith(f"; command: {ROOT}/maelstrom test --bin ")
+    parts = ["timeline", "exceptions", "stats", "availability", "net", "workload", "valid?"]
+    assert list(edn.loads(written)) == [*map(Keyword, parts)]
+    assert [op.value for op in read_history(latest / "history.txt")] == [
+        op.value for op in read_history(latest)
+    ]
+    (judgement,) = check.judge_path(latest)
+    assert judgement.verdict.valid is True
+
+
+def test_a_bad_run_has_status_1_and_says_why_once(folder: Path) -> None:
+    words = ["--node-count", "2", "--time-limit", "20", "--", "--unreplicated"]
+    status, out, _ = maelstrom(folder, *SHORT, *words)
+    assert status == 1 and out.endswith(BAD)
+    assert len(re.findall(r"process \d+'s read .* but key", out)) == 1
+    assert " :valid?" not in out and "\t:invoke\t" not in out
+
+
+def test_the_log_has_the_output_and_the_results_for_scripts(folder: Path) -> None:
+    """They take the verdict from its last line, and figures such as :msgs-per-op."""
+    _, out, _ = maelstrom(folder, *SHORT, "--node-count", "2")
+    log = (folder / "store" / "latest" / "jepsen.log").read_text()
+    assert re.search(r":servers\n? *{[^}]* :msgs-per-op \d", log) and ":servers" not in out
+    start, end = log.index("\n{:timeline "), log.index(" :valid? true}\n\n")
+    assert log[:start] + log[end:].removeprefix(" :valid? true}\n") == out
+
+
+def test_quiet_prints_one_line(folder: Path) -> None:
+    words = "test -w echo --node-count 1 --simulate --time-limit 1 --search 0 --quiet --bin"
+    nodes = ROOT / "tests" / "nodes"
+    assert maelstrom(folder, *words.split(), str(nodes / "echo.py"))[:2] == (0, "valid\n")
+    status, out, _ = maelstrom(folder, *words.split(), str(nodes / "counter.py"))
+    assert status and out.startswith("invalid: ") and out.count("\n") == 1
+
+
+def test_verbose_prints_the_operations_of_a_long_run_and_the_map_of_results(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert cli.main([*SHORT, "--time-limit", "20", "-v"]) == 0
+    out = capsys.readouterr().out
+    assert out.count("\t:invoke\t") > 200 and out.count(" :valid? true}\n") == 1
+
+
+def test_a_test_of_given_operations_is_valid_if_a_right_node_serves_none(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    words = ["test", "--bin", str(ROOT / "raft.py"), "--node-count", "1", "--simulate"]
+    words += ["--time-limit", "2"]
+    assert cli.main([*words, "--operations", "[1.5 0 :read [0 nil]]"]) == 0
+    assert cli.main([*words, "--rate", "0", "--trial"]) == 0
+    assert cli.main([*words, "--rate", "0"]) != 0
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_what_maelstrom_lets_pass_is_a_warning_and_with_strict_a_failure(
+    is_strict: bool, folder: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    node = runnable(folder / "careless.py", CARELESS)
+    words = ["--bin", str(node), "-w", "unique-ids", *["--strict"] * is_strict]
+    assert cli.main([*SHORT, *words]) == is_strict
+    start = "Broken rule: " if is_strict else "Warning: "
+    assert f"\n{start}n0 sent a malformed reply to generate: rem" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("is_lenient", [False, True])
+def test_a_lost_write_is_invalid_and_with_lenient_a_visible_warning(
+    is_lenient: bool, folder: Path
+) -> None:
+    operations = "[0.1 0 :write [0 3]] [0.2 1 :read [0 nil]]"
+    words = [*SHORT, "--node-count", "2", "--operations", operations, *["--lenient"] * is_lenient]
+    status, out, _ = maelstrom(folder, *words, "--", "--unreplicated", MAELSTROM_REPORT="yes")
+    badge = re.findall("<h1><b[^>]*>(.*?)</b>", (folder / "store/latest/report.html").read_text())
+    if is_lenient:
+        assert (status, badge) == (0, ["valid, with 1 safety warning"])
+        assert out.splitlines()[-2] == "Valid, but with 1 safety warning: see above."
+    else:
+        assert (status, badge, out.count("--lenient gives its verdict")) == (1, ["invalid"], 1)
+    assert maelstrom(folder, "check", "store/latest")[0] == status
+    assert maelstrom(folder, "check", "store/latest/history.edn", "--lenient")[0] == 0
+
+
+COUNTS_STARTS = """\
+#!/usr/bin/env python3
+import os
+from node import Node
+node = Node()
+if folder := os.getenv("MAELSTROM_DATA_DIR"):
+    with open(f"{folder}/starts", "a") as file:
+        file.write("x")
+node.on("echo", lambda msg: node.reply(msg, {"type": "echo_ok", "echo": msg["body"]["echo"]}))
+node.main()
+"""
+
+
+@pytest.mark.parametrize("mode", ["--simulate", "--search=0"])
+def test_each_node_has_a_data_dir_that_survives_kills(mode: str, folder: Path) -> None:
+    program = runnable(folder / "program.py", COUNTS_STARTS)
+    words = ["test", "-w", "echo", "--bin", str(program), mode, "--node-count=2", "--time-limit=1"]
+    environment = {"PYTHONPATH": str(ROOT), "MAELSTROM_DATA_DIR": str(folder)}
+    maelstrom(folder, *words, "--nemesis=kill", "--kill-targets=all", **environment)  # type: ignore[arg-type]
+    for node in ("n0", "n1"):
+        log = (folder / f"store/latest/node-logs/{node}.log").read_text()
+        starts = (folder / f"store/latest/data/{node}/starts").read_text()
+        assert len(starts) == log.count(": start ") > 1
+    maelstrom(folder, *words, **environment)  # type: ignore[arg-type]
+    assert not (folder / "store/latest/data").exists() and not (folder / "starts").exists()
+
+
+@pytest.mark.parametrize("is_in_memory", [False, True])
+def test_raft_py_loses_nothing_in_a_kill_unless_it_is_in_memory(
+    is_in_memory: bool, folder: Path
+) -> None:
+    words = [*SHORT, "--nemesis=kill", "--nemesis-interval=0.5", "--time-limit=20"]
+    status, out, _ = maelstrom(folder, *words, "--", *["--in-memory"] * is_in_memory)
+    assert status == is_in_memory and "Warning" not in out
+    where = "in memory only" if is_in_memory else "data/n0/n0.db"
+    assert where in (folder / "store/latest/node-logs/n0.log").read_text()
+
+
+def test_a_series_ends_with_the_first_test_that_is_not_valid(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert cli.main([*SHORT, "--test-count", "2"]) == 0
+    out = capsys.readouterr().out
+    assert "raft.py with 1 node, --seed 1\n" in out and "raft.py with 1 node, --seed 2\n" in out
+    assert cli.main([*SHORT, "--test-count", "2", "--availability", "total"]) == 1
+    out = capsys.readouterr().out
+    assert out.count("too few for --availability: ") == 1
+    assert re.search(r"--availability: \d+ of \d+ got the error ", out)
+
+
+def test_a_run_without_operations_says_so(capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.main([*SHORT, "--rate", "0"]) == 2
+    assert "The clients sent nothing, because of --rate 0.\n" in capsys.readouterr().out
+
+
+# The end of a run by a signal
+
+
+def test_an_explanation_costs_neither_the_verdict_nor_the_history(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The first explainer has a mistake, and the user presses Ctrl-C during the second one."""
+    explainers = lambda _: [1 // 0], lambda _: signal.raise_signal(signal.SIGINT)
+    monkeypatch.setattr(explain, "EXPLAINERS", explainers)
+    assert cli.main(SHORT) == 0
+    out, stderr = capsys.readouterr()
+    assert out.endswith(GOOD) and len(read_history(Path("store/latest"))) > 100
+    assert stderr.count("\n") == 1 and "a bug in an explanation, at " in stderr
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_ctrl_c_ends_a_series_and_judges_the_recorded_part(
+    number: signal.Signals, folder: Path
+) -> None:
+    process = started(folder, *LONG, "--test-count", "3")
+    process.send_signal(number)
+    rest, _ = process.communicate()
+    assert process.returncode == 2
+    assert re.search(rf"The run was cut short by {number.name} after .* what was recorded\.", rest)
+    assert len([*(folder / "store" / "lin-kv").iterdir()]) == 2  # one run, and the link to it
+
+
+@pytest.mark.parametrize(
+    ("words", "whole", "cut"),
+    [
+        ([], True, None),
+        (["--availability", "total"], False, None),  # with more time there might have been enough
+        (["--node-count", "2", "--", "--unreplicated"], False, False),  # an anomaly stays one
+    ],
+)
+def test_a_run_cut_short_is_at_best_unknown(
+    words: list[str], whole: bool, cut: bool | None, folder: Path
+) -> None:
+    (folder / "node-logs").mkdir()
+    run = Record(command_line.parse([*SHORT[1:], *words]), folder)
+    Runner(run).run()
+    assert check_run(run).valid is whole
+    run.metadata.interruption = "cut short by SIGINT"
+    assert check_run(run).valid is cut
+
+
+def test_nodes_end_even_if_the_bench_is_killed(folder: Path) -> None:
+    pipe = folder / "pipe"
+    # Neither the end of stdin nor SIGTERM ends this node. It keeps the pipe open until it ends.
+    node = runnable(
+        folder / "node",
+        f"#!{sys.executable}\nimport os, signal, sys, time\n"
+        "signal.signal(signal.SIGTERM, signal.SIG_IGN)\n"
+        f"sys.stdin.readline()\nos.write(os.open({str(pipe)!r}, os.O_WRONLY), b'ready')\n"
+        "time.sleep(1000)\n",
+    )
+    os.mkfifo(pipe)
+    command = [sys.executable, str(ROOT / "maelstrom"), *LONG, "--bin", str(node)]
+    process = subprocess.Popen(command, env=ENVIRONMENT, stdout=-3, stderr=-3)
+    with pipe.open("rb") as reader:
+        assert reader.read(5) == b"ready"
+        process.kill()
+        process.wait()
+        assert reader.read() == b""
+
+
+def test_what_says_nothing_about_the_nodes_is_no_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(cli.COMMANDS, "check", lambda _: signal.raise_signal(signal.SIGTERM))
+    assert cli.main(["check"]) == 130
+    monkeypatch.setitem(cli.COMMANDS, "check", lambda _: 1 // 0)  # a bug of the bench
+    assert cli.main(["check"]) == 255
+
+
+# Faults of the machine and of the command line
+
+
+def test_the_verdict_is_printed_before_the_disk_is_found_to_be_full(folder: Path) -> None:
+    status, out, stderr = maelstrom(
+        folder,
+        *SHORT,
+        prepare=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (1000, -1)),
+        PYTHONDONTWRITEBYTECODE="1",  # Python would leave half a file in its cache
+    )
+    assert status == 255 and out.endswith(GOOD)
+    assert len(stderr) == 1 and stderr[0].endswith("history.edn: File too large")
+
+
+def test_a_folder_that_cannot_be_made_is_named(folder: Path) -> None:
+    (folder / "store").touch()
+    status, _, stderr = maelstrom(folder, *SHORT)
+    assert status == 255 and len(stderr) == 1
+    assert re.search(rf"{folder}/store/lin-kv.*: cannot make the run's folder", stderr[0])
+
+
+@pytest.mark.parametrize("words", [SHORT, ["check", "nowhere"], ["test", "--help"]])
+def test_a_full_stdout_is_an_error_in_one_line(words: list[str], folder: Path) -> None:
+    with open("/dev/full", "wb") as full:
+        status, _, stderr = maelstrom(folder, *words, stdout=full)
+    assert (status, stderr) == (255, ["maelstrom: stdout: No space left on device"])
+    assert words is not SHORT or (folder / "store" / "latest" / "results.edn").exists()
+
+
+def test_a_run_ends_when_nobody_reads_its_output(folder: Path) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as pipe:
+        status, _, stderr = maelstrom(folder, *LONG, stdout=pipe)
+    assert (status, stderr) == (255, ["maelstrom: stdout: Broken pipe"])
+    assert (folder / "store" / "latest" / "history.edn").exists()
+
+
+def test_a_closed_stdout_is_an_error(folder: Path) -> None:
+    status, _, stderr = maelstrom(folder, *SHORT, prepare=lambda: os.close(1))
+    assert (status, stderr) == (255, ["maelstrom: stdout is closed"])
+
+
+def test_a_terminal_without_utf_8_shows_question_marks(folder: Path) -> None:
+    status, out, stderr = maelstrom(folder, *SHORT, PYTHONIOENCODING="ascii")
+    assert (status, stderr) == (0, []) and "Everything looks good! ?" in out
+
+
+@pytest.mark.parametrize(
+    ("words", "why"),
+    [
+        ("check", "required: path"),
+        ("check --budget many x", "must be a whole number from 1 to 10,000,000,000, not 'many'"),
+        ("test --bin x --rate fast", "must be a number from 0 to 10,000,000,000, not 'fast'"),
+    ],
+)
+def test_wrong_words_are_no_verdict(words: str, why: str, folder: Path) -> None:
+    status, out, stderr = maelstrom(folder, *words.split())
+    assert (status, out) == (255, "") and why in stderr[-1]
+    assert not (folder / "store").exists()
+
+
+def test_a_binary_that_cannot_run_is_no_verdict(folder: Path) -> None:
+    node = runnable(folder / "node", "#!/no/such/interpreter\n")
+    status, out, stderr = maelstrom(folder, *LONG, "--bin", str(node))
+    assert (status, stderr) == (255, []) and f"The test was aborted: cannot run {node}" in out
+
+
+# The folder of a run
+
+
+def test_an_error_names_the_file_and_leaves_no_half_made_link(folder: Path) -> None:
+    run = store.make("echo")
+    (folder / "store" / "latest").mkdir()
+    with pytest.raises(OSError, match="directory") as caught:
+        store.link(run)
+    assert caught.value.filename == str(folder / "store" / "latest")
+    assert {path.name for path in (folder / "store").iterdir()} == {"echo", "latest"}
+
+
+def test_a_small_test_does_not_take_the_place_of_the_latest_one(folder: Path) -> None:
+    assert cli.main([*SHORT]) == 0
+    latest = (folder / "store" / "latest").resolve()
+    assert cli.main([*SHORT, "--trial"]) == 0
+    assert (folder / "store" / "latest").resolve() == latest
+
+
+def test_the_latest_run_is_found_where_no_link_can_be_made(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def refuse(*_: object) -> None:
+        raise PermissionError(errno.EPERM, "Operation not permitted")
+
+    monkeypatch.setattr(Path, "symlink_to", refuse)
+    for workload in ("lin-kv", "echo"):
+        run = store.make(workload)
+        write_run(Record(command_line.parse(RAFT), run, [Op(0, "invoke", "echo", "x", 0, 0)]))
+        store.link(run)
+    assert not (folder / "store" / "latest").exists()
+    assert store.find(Path("store/lin-kv/latest/history.edn")).parent.parent.name == "lin-kv"
+    assert report.main([]) == 0 and (run / html.FILE_NAME).exists()
+    assert check.main(["store/latest"]) == 2
+    assert "No operation was ok" in capsys.readouterr().out
+
+
+def test_failures_in_the_logs_are_pointed_out_once() -> None:
+    logs = store.make("echo") / "node-logs"
+    (logs / "n0.log").write_text("0.1  I am well\n0.1  no Traceback\n")
+    for name in ("n1", "n2"):
+        text = f"0.1  Traceback (most recent call last):\n0.1    x\n0.1  KeyError: {name[1]}\n"
+        (logs / f"{name}.log").write_bytes(b"0.1  \xff\n" + text.encode())
+    assert [*map(str, failures_in_logs(logs.parent))] == [
+        "n1, n2 reported 2 errors: KeyError: 1\n    see node-logs/n1.log, node-logs/n2.log"
+    ]
+    assert not [*failures_in_logs(logs.parent, "n1 ended by itself: KeyError: 1")]
+
+
+# The terminal
+
+
+def on_a_terminal(columns: int, *words: str, **environment: str) -> str:
+    """Returns all that a command writes to a terminal of this width."""
+    ours, theirs = pty.openpty()
+    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
+    size = {"COLUMNS": "", "NO_COLOR": "", "TERM": "xterm"}  # empty ones do not count
+    command = [sys.executable, str(ROOT / "maelstrom"), *words]
+    process = subprocess.Popen(
+        command, env=ENVIRONMENT | size | environment, stdout=theirs, stderr=subprocess.DEVNULL
+    )
+    os.close(theirs)
+    output = b""
+    try:
+        while some := os.read(ours, 1 << 16):
+            output += some
+    except OSError:  # the end of a terminal
+        pass
+    os.close(ours)
+    assert process.wait() == 0
+    return output.decode()
+
+
+@pytest.mark.parametrize(
+    ("columns", "line"),
+    [
+        (80, r"3 of 5 s, \d+ operations, \d+% served, .* ms, n0 leads term 1"),
+        (20, r"3 of 5 s, \d+ opera.*"),
+    ],
+)
+def test_the_progress_is_one_line_that_fits_the_terminal(columns: int, line: str) -> None:
+    out = on_a_terminal(columns, *SHORT)
+    shown = re.findall(r"\r\x1b\[K(\d of 5 s[^\r\n\x1b]*)", out)
+    assert any(re.fullmatch(line, text) for text in shown), shown
+    assert max(map(len, shown)) < columns
+    assert " of 5 s" not in out[out.index("analyzing") :]  # it is removed in the end
+
+
+def test_check_shows_that_it_works(tmp_path: Path) -> None:
+    path = tmp_path / "long.edn"
+    pair = "{:process 0, :type :invoke, :f :write, :value 1}\n{:process 0, :type :ok, :f :write}\n"
+    path.write_text(pair * 10_000)
+    out = on_a_terminal(200, "check", str(path))
+    assert re.search(r"\r\x1b\[Kjudging \S+long\.edn", out)
+    assert "\tvalid\t10,000 operations\r\n" in out and out.endswith("\r\x1b[K")
+
+
+def test_colours_are_for_terminals_that_want_them(capsys: pytest.CaptureFixture[str]) -> None:
+    assert f"{GREEN}Everything looks good!" in on_a_terminal(80, *SHORT).replace("\r", "")
+    assert GREEN not in on_a_terminal(80, *SHORT, NO_COLOR="1")
+    assert "\x1b" not in on_a_terminal(80, *SHORT, TERM="dumb")
+    Console().print("good", GREEN)
+    assert capsys.readouterr().out == "good\n"
+
+
+def history(*operations: tuple[str, str, int, int]) -> list[Op]:
+    """Makes a history of operations: f, type, and the times of start and end in ms."""
+    ops: list[Op] = []
+    for process, (f, type, *times) in enumerate(operations):
+        for kind, time in zip(("invoke", type), times, strict=True):
+            ops.append(Op(process, kind, f, [1, 2], time * MILLISECOND, len(ops)))
+    return ops
+
+
+def test_the_progress_counts_operations_and_shows_the_latest_median() -> None:
+    ops = history(("read", "ok", 0, 900), ("read", "fail", 0, 1), ("read", "info", 0, 1))
+    record = Record(command_line.parse(RAFT), Path(), ops)
+    progress = Progress(record, Console())
+    assert progress.line(SECOND, "") == "1 of 60 s, 3 operations, 33% served, 3.0/s, 900 ms"
+    ops += history(("read", "ok", 1900, 1902), ("read", "ok", 1900, 1930), ("read", "ok", 0, 1950))
+    progress.states["n0"] = State("leader", 7)
+    line = "2 of 60 s, 6 operations, 67% served, 3.0/s, 30 ms, n0 leads term 7, loss: 0.1"
+    assert progress.line(2 * SECOND, "loss: 0.1") == line
+
+
+def test_the_table_has_a_row_for_each_kind_of_operation() -> None:
+    ops = history(
+        *[("read", "ok", 0, took) for took in range(1, 101)],
+        ("write", "ok", 0, 1500),
+        ("write", "fail", 0, 700),
+        ("cas", "info", 0, 900),
+    )
+    mismatch = [Keyword("precondition-failed"), "text"]
+    ops.append(Op(999, "invoke", "cas", [1, 2], 0, 998))
+    ops.append(Op(999, "fail", "cas", [1, 2], 1, 999, mismatch))
+    results = {
+        Keyword("stats"): stats(ops),
+        Keyword("net"): {Keyword("servers"): {Keyword("msgs-per-op"): 2.5}},
+        Keyword("workload"): {Keyword("stable-latencies"): {0.5: 84, 1: 1310}},
+    }
+    assert summary(ops, results) == [
+        "       operations   ok  rejected  unavailable  unknown  median    p95    max",
+        "cas             2    0         1            0        1       -      -      -",
+        "read          100  100         0            0        0      50     95    100",
+        "write           2    1         0            1        0   1,500  1,500  1,500",
+        "all           104  101         1            1        1      51     96  1,500",
+        "98.1% of the operations were served. Latencies are in ms, of ok operations.\n"
+        "Rejected counts as served: no such key (error 20), or a cas mismatch (error 22).",
+        "2.50 messages between servers per operation; stable latencies: median 84 ms, maximum "
+        "1,310 ms.",
+    ]

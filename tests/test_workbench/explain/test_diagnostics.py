@@ -1,0 +1,218 @@
+"""Sentences on a whole run, and the journal that they are taken from."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from test_workbench.support.simulated import ECHO, findings, simulate
+from test_workbench.support.terminal import ROOT
+from workbench.cli import command_line
+from workbench.clock import SECOND
+from workbench.explain import explain, notes, reasons, requests
+from workbench.model import journal
+from workbench.model.edn import keyed
+from workbench.model.finding import Finding
+from workbench.model.history import Op
+from workbench.model.journal import Envelope, Journal
+from workbench.model.protocol import NET_TIMEOUT
+from workbench.model.record import Metadata, Pipes, Record, RequestTimeout
+from workbench.model.verdict import reason
+
+
+def test_a_kill_before_the_answer_is_told(tmp_path: Path) -> None:
+    mute = '@node.on("echo")\ndef echo(msg): pass'
+    words = "-w echo --time-limit 10 --rate 20 --concurrency 20 --nemesis kill --nemesis-interval 3"
+    (finding,) = (text for text in findings(simulate(tmp_path, mute, words)) if "killed" in text)
+    assert finding.startswith("n0 was killed at ")
+    assert ' s, before it had answered {"echo": ' in finding
+
+
+@pytest.mark.parametrize("lost", ["down", ""])
+def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
+    lost: str, tmp_path: Path
+) -> None:
+    """The node was down, or the run ended first. The node's last action is not the cause."""
+    texts = '{"msg_id": 1}', '{"in_reply_to": 1}', '{"msg_id": 5}'
+    sent = [
+        Envelope(0, "n0", "n1", 20, "ask", texts[0], [30], 1),
+        Envelope(1, "n1", "n0", 40, "ask_ok", texts[1], [50], None, 1),
+        Envelope(2, "c9", "n0", 10, "cas", texts[2], [], 5, lost=lost),
+    ]
+    late = RequestTimeout(SECOND, 2, {"n0": Pipes()})
+    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
+    metadata = Metadata(unanswered=[late], violation=Finding("a rule"))
+    run = Record(given, tmp_path, [], Journal(sorted(sent, key=by_time)), metadata)
+    assert not [*requests.unanswered(run)]
+
+
+def test_a_node_that_reads_nothing_is_told_with_the_time_of_its_last_read(tmp_path: Path) -> None:
+    request = Envelope(0, "c9", "n0", 3 * SECOND, "cas", '{"msg_id": 5}', [3 * SECOND], 5)
+    timeout = RequestTimeout(4 * SECOND, 0, {"n0": Pipes(deaf_since=2 * SECOND)})
+    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
+    metadata = Metadata(unanswered=[timeout], interruption="cut short by SIGINT")
+    (finding,) = requests.unanswered(Record(given, tmp_path, [], Journal([request]), metadata))
+    assert finding.text.endswith(" in time: n0 has read nothing from its stdin since 2.0 s")
+
+
+def by_time(message: Envelope) -> int:
+    return message.sent_at
+
+
+@pytest.mark.parametrize(
+    ("code", "name"),
+    [(11, " (temporarily-unavailable)"), (99, ", which Maelstrom does not define")],
+)
+def test_if_no_operation_is_ok_the_error_and_the_wanted_reply_are_told(
+    code: int, name: str, tmp_path: Path
+) -> None:
+    error = {"type": "error", "code": code, "text": "busy"}
+    program = f"node.on('echo', lambda msg: node.reply(msg, {error}))"
+    text = "\n".join(findings(simulate(tmp_path, program, "-w echo --time-limit 1")))
+    assert "No echo operation was ok, so the test cannot be valid: " in text
+    assert f'the error {code}{name}, "busy".\nThe reply that is wanted: {{"type": "echo_ok"' in text
+
+
+def test_clients_that_wait_in_vain_miss_the_rate(tmp_path: Path) -> None:
+    mute = "node.on('echo', lambda msg: None)"
+    texts = findings(simulate(tmp_path, mute, "-w echo --rate 20 --time-limit 0.5"))
+    assert texts[-1].startswith("The clients could not keep the rate: ")
+    assert texts[-1].endswith("; 1 timed out.")
+
+
+def test_the_commonest_errors_are_told_if_they_are_many(tmp_path: Path) -> None:
+    """Also if some operations of each kind were ok. What the data explain does not count."""
+    program = """
+@node.on("read")
+def read(msg):
+    code = [20, 23, 0][msg["body"]["msg_id"] % 3]
+    error = {"type": "error", "code": code, "text": "no"}
+    node.reply(msg, error if code else {"type": "read_ok", "value": 1})
+
+node.on("write", lambda msg: node.reply(msg, {"type": "write_ok"}))
+node.on("cas", lambda msg: node.reply(msg, {"type": "cas_ok"}))"""
+    texts = findings(simulate(tmp_path, program, "-w lin-kv --time-limit 5 --rate 50"))
+    (text,) = (text for text in texts if "got no good reply" in text)
+    assert ' got the error 23, which Maelstrom does not define, "no".\nAfter such a code' in text
+
+
+def test_a_node_may_ask_itself_what_a_client_asks(tmp_path: Path) -> None:
+    """Its own reply is not the client's, though both have the same type and in_reply_to."""
+    program = """
+@node.on("echo")
+def echo(msg):
+    if msg["src"] == "n0":
+        node.reply(msg, {"type": "echo_ok"})
+    else:
+        node.send("n0", {"type": "echo", "msg_id": msg["body"]["msg_id"]})"""
+    texts = findings(simulate(tmp_path, program, "-w echo --time-limit 2"))
+    assert texts and not any("sent itself" in text for text in texts)
+
+
+def test_what_matters_most_is_told_first(tmp_path: Path) -> None:
+    """A bad reply, too few replies, an anomaly, and only then what the model allows."""
+    (tmp_path / "node-logs").mkdir()
+    ops = [Op(client, "invoke", "read", None, client, client) for client in range(2)]
+    ops += [Op(0, "ok", "read", None, 2, 2), Op(1, "fail", "read", None, 3, 3, NET_TIMEOUT)]
+    judged = [Finding("It is allowed.", "", "warning", operations=(2,)), reason("It is a cycle.")]
+    live = {
+        "late": Finding("It was paused.", severity="note", topic="late"),
+        "reply": Finding("It is a bad reply.", severity="warning", topic="reply"),
+    }
+    few = keyed({"valid?": False, "ok-fraction": 0.5})
+    results = keyed({"valid?": False, "availability": few})
+    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
+    metadata = Metadata(live_findings=live, checker_findings=judged, clients=["c1", "c2"] * 2)
+    explanation = explain(Record(given, tmp_path, ops, metadata=metadata, results=results))
+    texts = [finding.text for finding in explanation]
+    assert texts[0] == "It is a bad reply." and texts[1].startswith("Only 50.0% of the operations")
+    assert texts[2:5] == ["It is a cycle.", "It is allowed.", "It was paused."]
+
+
+@pytest.mark.parametrize(("a_second", "severity"), [(1_000, ""), (8_000, "cause")])
+def test_a_flood_of_messages_is_the_cause_if_requests_time_out(
+    a_second: int, severity: str, tmp_path: Path
+) -> None:
+    """Each message is another one."""
+    sent = [Envelope(id, "n0", "n1", id, "add", f'{{"add": {id}}}') for id in range(10)]
+    net = keyed({"servers": keyed({"msgs-per-op": a_second / 10})})
+    results = keyed({"valid?": False, "stats": keyed({"count": 20}), "net": net})
+    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
+    metadata = Metadata(unanswered=[RequestTimeout(SECOND, 2, {})], end=2 * SECOND)
+    storms = [*notes.storm(Record(given, tmp_path, [], Journal(sent), metadata, results))]
+    assert "".join(finding.severity for finding in storms) == severity
+
+
+@pytest.mark.parametrize(("a_second", "is_endless"), [(50, False), (500, True)])
+def test_messages_that_go_round_for_ever_are_told(
+    a_second: int, is_endless: bool, tmp_path: Path
+) -> None:
+    """A timer's equal messages are fewer."""
+    sent = [
+        Envelope(
+            id, *nodes, id // 2 * SECOND // a_second, "add", f'{{"type": "add", "msg_id": {id}}}'
+        )
+        for id, nodes in enumerate([("n0", "n1"), ("n1", "n0")] * 10 * a_second)
+    ]
+    net = keyed({"servers": keyed({"msgs-per-op": a_second * 2.0})})
+    results = keyed({"stats": keyed({"count": 10}), "net": net})
+    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
+    storms = [*notes.storm(Record(given, tmp_path, [], Journal(sent), results=results))]
+    assert bool(storms) is is_endless
+    part = "1,000 messages an operation, this one most often: n0 sent it to n1 5,000 times: {"
+    assert not storms or part in storms[0].text
+
+
+def test_a_long_run_keeps_its_first_and_last_messages(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A request of the first ones timed out when no messages were kept, so its cause is unknown."""
+    monkeypatch.setattr(journal, "MAX_MESSAGES_KEPT", 200)
+    program = """
+began = node.now()
+
+@node.on("echo")
+def echo(msg):
+    reply = {"type": "echo_ok", "echo": msg["body"]["echo"]}
+    if 1 < node.now() - began < 18:
+        node.after(0.5, lambda: node.reply(msg, reply))"""
+    run = simulate(tmp_path, program, "-w echo --rate 20 --time-limit 20 --concurrency 40")
+    kept = [message.id for message in run.messages]
+    assert kept == [*range(100), *range(kept[100], kept[100] + 100)] and kept[100] > 500
+    late = [call.request.id for _, call in run.unanswered]
+    assert (
+        len(late) > 20 and min(late) >= kept[100] and len(run.metadata.unanswered) > len(late) + 10
+    )
+
+
+def test_who_reads_a_record_while_the_test_runs_sees_what_is_new(tmp_path: Path) -> None:
+    record = Record(command_line.parse(["--bin", str(ROOT / "raft.py")]), tmp_path)
+    for id in range(3):
+        asked = {"id": id, "src": "c1", "dest": "n1", "body": {"type": "read", "msg_id": id}}
+        record.journal.log("send", asked, id * SECOND)
+        assert len(record.messages) == len(record.calls) == id + 1
+
+
+def test_a_cas_from_a_string_where_there_is_a_number_is_told(tmp_path: Path) -> None:
+    program = f"""{ECHO}
+def ask(**body): node.rpc("seq-kv", dict(body, key=1), print)
+node.on_init(lambda: node.after(0.1, lambda: ask(type="write", value=3)))
+node.on_init(lambda: node.after(0.2, lambda: ask(type="cas", to=4, **{{"from": "3"}})))"""
+    texts = findings(simulate(tmp_path, program, "-w echo --node-count 1 --time-limit 1"))
+    assert any('n0 sent seq-kv a cas from "3", but the value is 3: ' in text for text in texts)
+
+
+def test_a_request_that_another_node_does_not_know_is_told(tmp_path: Path) -> None:
+    program = f"""{ECHO}
+node.on_init(lambda: node.after(0.1, lambda: node.brpc({{"type": "vote"}}, print)))"""
+    texts = findings(simulate(tmp_path, program, "-w echo --node-count 2 --time-limit 1"))
+    assert any("answered vote, which came from n" in text for text in texts)
+
+
+def test_it_is_told_if_the_operations_of_a_kind_get_no_reply(tmp_path: Path) -> None:
+    program = "node.on('add', lambda msg: None)\n"
+    program += "node.on('read', lambda msg: node.reply(msg, {'type': 'read_ok', 'value': 0}))"
+    run = simulate(tmp_path, program, "-w g-counter --time-limit 30")
+    assert "No add operation was ok" in reasons.never_ok_so_far(run)
+    assert 'The reply that is wanted: {"type": "add_ok", ' in reasons.never_ok_so_far(run)

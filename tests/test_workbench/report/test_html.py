@@ -1,0 +1,292 @@
+"""report.html: what a run has is shown, what it lacks is left out, and every text is only text."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from html.parser import HTMLParser
+from pathlib import Path
+
+import pytest
+
+from test_workbench.support.simulated import ECHO, findings, simulate
+from test_workbench.support.terminal import ROOT
+from workbench.cli import report as report_command
+from workbench.model import edn
+from workbench.model.edn import Keyword
+from workbench.model.history import Op
+from workbench.model.journal import Envelope
+from workbench.model.verdict import Verdict, reason, warning
+from workbench.report import html
+from workbench.report.html.diagram import diagram
+from workbench.store.history import to_edn
+from workbench.store.record import METADATA_FILE, write_run
+from workbench.workloads import check_run
+
+SECOND = 1_000_000_000
+MILLISECOND = SECOND // 1000
+HOSTILE = "</title></style><script>alert(1)</script><img src=x onerror='alert(2)'>\"&"
+LOST = "Element 1 is lost: its broadcast was acknowledged at 2.010 s (index 5)"
+HEADINGS = [
+    "What happened",
+    "Messages from 0.000 s to 4.000 s",
+    "Operations of each process",
+    "Files",
+]
+
+
+class Page(HTMLParser):
+    """A page, read back: its tags, headings and words."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__()
+        self.tags: list[str] = []
+        self.headings: list[str] = []
+        self.classes: list[str] = []
+        self.text = ""
+        self.feed((folder / html.FILE_NAME).read_text("utf-8"))
+
+    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
+        self.tags.append(tag)
+        self.classes += (dict(attrs).get("class") or "").split()
+        if tag == "h2":
+            self.headings.append("")
+
+    def handle_data(self, data: str) -> None:
+        self.text += data
+        if self.tags[-1:] == ["h2"] and not self.headings[-1]:
+            self.headings[-1] = data
+
+
+def operations(count: int, took: int = 10 * MILLISECOND, step: int = SECOND) -> list[Op]:
+    """Broadcasts of two processes, one after the other."""
+    events: list[Op] = []
+    for number in range(count):
+        at, process = number * step, number % 2
+        for type, time in ("invoke", at), ("ok", at + took):
+            events.append(Op(process, type, "broadcast", number, time, len(events)))
+    return events
+
+
+def run(folder: Path, events: Iterable[Op], verdict: Verdict | None = None) -> Path:
+    """Writes a history, and the results as a run's."""
+    (folder / "history.edn").write_text("".join(f"{to_edn(op)}\n" for op in events))
+    if verdict:
+        results = {
+            Keyword("findings"): [finding.to_edn() for finding in verdict.findings],
+            Keyword("workload"): verdict.results,
+            Keyword("valid?"): verdict.valid,
+        }
+        (folder / "results.edn").write_text(edn.pretty(results))
+    return folder
+
+
+def add_messages(folder: Path, type: str = "gossip") -> None:
+    lines = [
+        {
+            "id": n,
+            "src": "n0",
+            "dest": "n1",
+            "sent": n * SECOND,
+            "received": [],
+            "type": type,
+            "body": {"type": type, "value": n},
+        }
+        for n in range(5)
+    ]
+    (folder / "messages.jsonl").write_text("".join(f"{json.dumps(line)}\n" for line in lines))
+
+
+def add_roles(folder: Path, cause: str = "elected") -> None:
+    (folder / "node-logs").mkdir()
+    (folder / "node-logs" / "n0.log").write_text(f" 0.000  n0 term 7: leader, {cause}\n")
+
+
+def test_all_parts_of_a_run_are_shown(tmp_path: Path) -> None:
+    fault = Op("nemesis", "info", "start-partition", None, 3 * SECOND, 100)
+    run(tmp_path, [*operations(5), fault], Verdict.of(True, {"stable-latencies": {0.5: 41, 1: 97}}))
+    add_messages(tmp_path)
+    add_roles(tmp_path)
+    html.write(tmp_path)
+    report = Page(tmp_path)
+    assert report.headings == HEADINGS
+    assert {"valid", "shade", "fault", "leader", "ok", "lost"} <= {*report.classes}
+    for text in "41 ms", "97 ms", "term 7", "gossip", "partition from 3.000 s":
+        assert text in report.text
+    assert "script" not in report.tags
+
+
+@pytest.mark.parametrize(
+    ("name", "heading"), [("history.edn", 0), ("messages.jsonl", 1), ("node-logs/n0.log", None)]
+)
+@pytest.mark.parametrize("content", [None, "[1", "\0{]"])
+def test_a_missing_or_faulty_file_leaves_out_only_its_part(
+    tmp_path: Path, name: str, heading: int | None, content: str | None
+) -> None:
+    run(tmp_path, operations(5), Verdict.of(True, {}))
+    add_messages(tmp_path)
+    add_roles(tmp_path)
+    (tmp_path / name).unlink()
+    if content:
+        (tmp_path / name).write_text(content)
+    html.write(tmp_path)
+    report = Page(tmp_path)
+    missing = [] if heading is None else [HEADINGS[heading]]
+    missing += [HEADINGS[2]] if name == "history.edn" else []
+    assert report.headings == [text for text in HEADINGS if text not in missing]
+    assert ("leader" in report.classes) == (name == "messages.jsonl")
+
+
+def test_a_history_that_is_cut_off_is_shown_up_to_there(tmp_path: Path) -> None:
+    run(tmp_path, operations(3)[:-1])
+    with (tmp_path / "history.edn").open("a") as file:
+        file.write("{:type :ok, :f :broad")
+    html.write(tmp_path)
+    report = Page(tmp_path)
+    assert "broadcast 2\nunknown" in report.text and "unknown" in report.classes
+
+
+def test_only_the_folder_of_a_run_gets_a_page(tmp_path: Path) -> None:
+    with pytest.raises(FileNotFoundError, match="not the folder of a run"):
+        html.write(tmp_path)
+    assert not [*tmp_path.iterdir()]
+
+
+def test_the_reasons_are_told_and_their_events_marked(tmp_path: Path) -> None:
+    events = operations(40)
+    findings = [reason(LOST, events[5]), warning("A read is late")]
+    run(tmp_path, events, Verdict.of(False, {}, findings))
+    add_messages(tmp_path)
+    html.write(tmp_path)
+    report = Page(tmp_path)
+    assert LOST in report.text and "Warning: A read is late" in report.text
+    assert {"invalid", "named"} <= {*report.classes}
+
+
+def test_messages_are_those_around_the_first_reason(tmp_path: Path) -> None:
+    events = operations(200)
+    run(tmp_path, events, Verdict.of(False, {}, [reason("Lost", events[200])]))
+    lines = [
+        {
+            "id": n,
+            "src": "c1",
+            "dest": "n1",
+            "sent": n * SECOND,
+            "received": [n * SECOND],
+            "type": "read",
+            "body": {},
+        }
+        for n in range(200)
+    ]
+    (tmp_path / "messages.jsonl").write_text("".join(f"{json.dumps(line)}\n" for line in lines))
+    html.write(tmp_path)
+    assert "Messages from 85.000 s to 144.000 s" in Page(tmp_path).headings
+
+
+def test_a_failed_run_first_shows_the_messages_that_contradict_each_other(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("MAELSTROM_REPORT")
+    program = ROOT / "tests/nodes/broadcast.py"
+    record = simulate(tmp_path, program, "-w broadcast --node-count 3 --time-limit 5 -- no-gossip")
+    check_run(record)
+    write_run(record)
+    html.write(record.folder)
+    drawn = Page(record.folder)
+    assert drawn.headings[0] == "The messages that have most to do with the first reason"
+    assert drawn.classes.count("marked") == 4  # a broadcast and a read, each with its reply
+
+
+def test_a_text_to_several_nodes_has_one_label() -> None:
+    sent = [
+        Envelope(id, "n0", f"n{id}", id, "gossip", '{"type": "gossip"}', [id * MILLISECOND])
+        for id in (1, 2, 3)
+    ]
+    drawing = diagram(sent)
+    assert (drawing.count('class="label"'), drawing.count('class="arrow"')) == (1, 3)
+
+
+def test_the_page_explains_a_stored_run_and_draws_the_messages_that_are_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The node sends its replies to itself. Without metadata.json only the reasons are told."""
+    program = ECHO.replace('node.reply(msg, {"type"', 'node.send("n0", {"in_reply_to": 1, "type"')
+    record = simulate(tmp_path, program, "-w echo --time-limit 1")
+    check_run(record)
+    monkeypatch.delenv("MAELSTROM_REPORT")
+    write_run(record)
+    html.write(record.folder)
+    report = Page(record.folder)
+    assert "n0 sent itself a reply; its" in report.text and "n0 to n0, sent at" in report.text
+    assert all(text in report.text for text in findings(record))
+    (record.folder / METADATA_FILE).unlink()
+    html.write(record.folder)
+    assert "n0 replied" not in Page(record.folder).text
+
+
+def test_results_without_sentences_show_the_parts_that_are_not_valid(tmp_path: Path) -> None:
+    """The results of the real Maelstrom have no sentences."""
+    run(tmp_path, operations(2))
+    (tmp_path / "results.edn").write_text(
+        "{:stats {:valid? true, :count 4}, :workload {:valid? false, :lost [17]}, :valid? false}"
+    )
+    html.write(tmp_path)
+    assert "workload: :lost [17]" in Page(tmp_path).text
+
+
+def test_every_text_of_a_file_is_only_text(tmp_path: Path) -> None:
+    harmless, hostile = tmp_path / "1", tmp_path / "2"
+    for folder, text, name in (harmless, "x", "x"), (hostile, HOSTILE, "<img/src=x>"):
+        folder.mkdir()
+        events = [
+            Op(0, "invoke", name, text, 0, 0),
+            Op("nemesis", "info", f"start-{name}", text, 5, 1),
+            Op(0, "fail", name, text, SECOND, 2, text),
+        ]
+        run(folder, events, Verdict.of(False, {}, [reason(text), warning(text)]))
+        add_messages(folder, text)
+        add_roles(folder, text)
+        (folder / f"{name.replace('/', ' ')}.log").touch()
+        html.write(folder)
+    report = Page(hostile)
+    assert report.tags == Page(harmless).tags
+    assert report.text.count("alert(1)") > 10
+
+
+def test_a_stretch_of_time_is_drawn_alone(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run(tmp_path, operations(10), Verdict.of(True, {}))
+    add_messages(tmp_path)
+    assert report_command.main([str(tmp_path), "--from", "2.5", "--to", "4.5"]) == 0
+    assert capsys.readouterr().out == f"{tmp_path / html.FILE_NAME}\n"
+    report = Page(tmp_path)
+    assert report.headings[:2] == [
+        "What happened from 2.500 s to 4.500 s",
+        "Messages from 3.000 s to 4.000 s",
+    ]
+    shown = [number for number in range(10) if f"broadcast {number}\n" in report.text]
+    assert shown == [3, 4]
+
+
+def test_the_page_of_a_long_run_stays_small_and_shows_the_slow_operation(tmp_path: Path) -> None:
+    events = operations(15_000, took=MILLISECOND, step=2 * MILLISECOND)
+    slow = Op(7, "invoke", "broadcast", 77_777, 0, 30_000)
+    events += [slow, Op(7, "ok", "broadcast", 77_777, 90 * SECOND, 30_001)]
+    html.write(run(tmp_path, events))
+    assert (tmp_path / html.FILE_NAME).stat().st_size < 1_000_000
+    assert "broadcast 77777\nok after 90,000 ms" in Page(tmp_path).text
+
+
+def test_what_a_node_wrote_is_drawn_between_the_messages(tmp_path: Path) -> None:
+    add_messages(run(tmp_path, operations(5)))
+    add_roles(tmp_path, "at last")
+    (tmp_path / "node-logs" / "n1.log").write_text(
+        "0.0  --- n1: start 1\n2.5  I have 7\n2.5  Envelope {7}\n2.6  goroutine 1 [running]:\n"
+        "2.6  main.main()\n2.6  \t/home/main.go:5 +0x1d\n"
+    )
+    html.write(tmp_path)
+    drawing = Page(tmp_path).text.partition("Messages from")[2]
+    assert "term 7: leader, at last" in drawing
+    assert "I have 7" in drawing
+    assert not any(text in drawing for text in ("start 1", "Envelope", "goroutine", "/home"))

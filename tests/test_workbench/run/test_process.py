@@ -1,0 +1,244 @@
+"""Nodes as real processes: how they start and end, and that none is left behind."""
+
+from __future__ import annotations
+
+import os
+import select
+import shlex
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from test_workbench.support.simulated import findings, problems, simulate
+from test_workbench.support.terminal import ROOT, runnable, started
+from workbench.cli.command_line import parse
+from workbench.clock import SECOND
+from workbench.model.record import Pipes, Record
+from workbench.run import cluster, process
+from workbench.run.cluster import MAX_START_DELAY_SECONDS
+from workbench.run.runner import Runner
+from workbench.run.validation import describe_exit
+
+# Answers each request of a client.
+NODE = """#!{python}
+import json, os, subprocess, sys, threading
+
+node_id = None
+{start}
+for line in sys.stdin:
+    message = json.loads(line)
+    asked = message["body"]
+    node_id = node_id or asked["node_id"]
+    reply = {{"type": asked["type"] + "_ok", "in_reply_to": asked["msg_id"]}}
+    if asked["type"] != "init":
+        {serve}
+    if "echo" in asked:
+        reply["echo"] = asked["echo"]
+    print(json.dumps({{"src": node_id, "dest": message["src"], "body": reply}}), flush=True)
+"""
+
+
+def node(folder: Path, start: str = "", serve: str = "pass") -> list[str]:
+    """Writes a node that does this at its start and before each reply. Returns a test's words."""
+    text = NODE.format(python=sys.executable, start=start, serve=serve)
+    words = "test -w echo --node-count 1 --rate 50 --seed 1 --bin"
+    return [*words.split(), str(runnable(folder / "node", text))]
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT, signal.SIGTERM])
+def test_no_process_is_left_behind_however_the_bench_ends(number: int, tmp_path: Path) -> None:
+    """A pipe that the nodes and their children hold open ends with the last of them."""
+    fifo = tmp_path / "fifo"
+    os.mkfifo(fifo)
+    hold = f"""subprocess.Popen(["sleep", "1000"], stderr=open({str(fifo)!r}, "w"))"""
+    busy = "threading.Event().wait(0.002)"  # replies are on their way when the run ends
+    words = [*node(tmp_path, hold, busy), "--concurrency", "50", "--rate", "1000"]
+    reader = os.open(fifo, os.O_RDONLY | os.O_NONBLOCK)
+    bench = started(tmp_path, *words, "--node-count", "2")
+    assert not select.select([reader], [], [], 0)[0]
+    bench.send_signal(number)
+    assert select.select([reader], [], [], 60)[0], "a process still holds the pipe open"
+    os.close(reader)
+    out, _ = bench.communicate()
+    if number == signal.SIGKILL:
+        assert bench.returncode == -signal.SIGKILL
+    else:
+        name = signal.Signals(number).name
+        assert bench.returncode == 2 and f"The run was cut short by {name} after" in out
+        assert (tmp_path / "store" / "latest" / "results.edn").exists()
+
+
+def test_a_node_does_not_outlive_a_bench_that_dies_while_it_starts(tmp_path: Path) -> None:
+    """Here the bench is killed between the fork and the exec of a node.
+
+    A pipe that all hold open ends with the last of them, which is the guard.
+    """
+    tries = tmp_path / "tries"
+    tries.mkdir()
+    bench = f"""
+import os, signal, subprocess
+from pathlib import Path
+from workbench.run.guard import Guard
+guard = Guard(Path({str(tries)!r}))
+
+def begin():
+    guard.join()
+    os.kill(os.getppid(), signal.SIGKILL)
+
+subprocess.Popen(["sleep", "1000"], preexec_fn=begin)
+"""
+    reader, writer = os.pipe()
+    done = subprocess.run([sys.executable, "-c", bench], cwd=ROOT / "tests", stderr=writer)
+    os.close(writer)
+    assert done.returncode == -signal.SIGKILL
+    assert select.select([reader], [], [], 60)[0] and not os.read(reader, 1000)
+    os.close(reader)
+    assert not tries.exists()
+
+
+def run(folder: Path, words: list[str], more: str = "") -> Record:
+    """Runs a test in this process."""
+    (folder / "node-logs").mkdir()
+    record = Record(parse([*words[1:], *shlex.split(more)]), folder)
+    Runner(record).run()
+    return record
+
+
+@pytest.mark.parametrize(
+    ("serve", "crash"),
+    [
+        (
+            "print('out of ideas', file=sys.stderr); sys.exit(3)",
+            "n0 ended by itself with exit status 3; its last lines on stderr:\n    out of ideas\n",
+        ),
+        (
+            "sys.exit('x' * 70_000 + '\\ny: bufio.Scanner: token too long')",
+            f"n0 ended by itself with exit status 1; its last lines on stderr:\n    {'x' * 200}…"
+            f"{'x' * 99}\n    y: bufio.Scanner: token too long\n",
+        ),
+        (
+            "sys.exit('fatal error: x\\n\\n\\t/me/x.go:7 +0x1' + '\\ngoroutine 2' * 99)",
+            "n0 ended by itself with exit status 1; its last error on stderr:\n    fatal error: x\n"
+            "    at /me/x.go:7\n",
+        ),
+        ("os.kill(os.getpid(), 15)", "n0 ended by itself with SIGTERM and no line on stderr"),
+        (
+            "while True: os.write(1, b'x' * 10_000)",
+            "n0 printed more than 100,000 bytes on stdout without a newline: end each message",
+        ),
+    ],
+)
+def test_a_node_that_ends_or_never_ends_its_line_ends_the_run(
+    serve: str, crash: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(process, "MAX_LINE_BYTES", 100_000)
+    record = run(tmp_path, node(tmp_path, serve=serve))
+    assert "\n".join([record.metadata.crash, *findings(record)]).startswith(crash)
+
+
+def test_a_file_that_is_not_where_nodes_run_is_told(tmp_path: Path) -> None:
+    """Nodes run in the folder for temporary files, and a runtime may name the whole path."""
+    (tmp_path / "lib").mkdir()
+    (tmp_path / "lib" / "node.jar").touch()
+    for word in "lib/node.jar", f"{tempfile.gettempdir()}/lib/node.jar":
+        crash = describe_exit("n0", 1, [f"cannot open '{word}': main.go:7"], f"{tmp_path}/node.sh")
+        assert f"\n{tmp_path}/node.sh: lib/node.jar is in {tmp_path}, but nodes run in " in crash
+    (tmp_path / "main.go").touch()
+    assert "nodes run in" not in describe_exit("n0", 1, ["main.go:7: x.y"], f"{tmp_path}/node.sh")
+
+
+def test_a_closed_stdout_of_the_bench_ends_the_run(tmp_path: Path) -> None:
+    bench = started(tmp_path, *node(tmp_path), "--time-limit", "1000")
+    assert bench.stdout
+    bench.stdout.close()
+    assert bench.wait() == 255
+    assert (tmp_path / "store" / "latest" / "history.edn").exists()
+
+
+def test_a_request_to_a_node_that_has_closed_its_stdout_is_explained(tmp_path: Path) -> None:
+    words = node(tmp_path, serve="os.close(1); threading.Event().wait()")
+    record = run(tmp_path, words, """--time-limit 0.1 --operations '[0 0 :echo "x"]'""")
+    assert "n0 closed its stdout, so no reply can come" in findings(record)[0]
+
+
+@pytest.mark.parametrize(
+    ("answer", "cause"),
+    [
+        (
+            "sys.stdin.readline()",
+            "A request to n0 was not answered: nothing has come from its stdout.",
+        ),
+        ("pass", " s\nif it is still starting: let it start faster, or start fewer nodes"),
+        (
+            "print('{}', end='', flush=True)",
+            "n0 printed 2 bytes on stdout without a newline at their end: {}",
+        ),
+        (
+            """print('{"src": "n0", "dest": "c0", "body": {"type": "init_ok"}}', flush=True)""",
+            " a message whose in_reply_to is missing; in a reply it must be 1 (an integer)",
+        ),
+    ],
+)
+def test_a_node_without_an_answer_to_its_init_is_explained(
+    answer: str, cause: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cluster, "INIT_TIMEOUT_SECONDS", 5.0)  # for Python on a busy machine
+    words = node(tmp_path, f"{answer}; threading.Event().wait()")
+    assert cause in findings(run(tmp_path, words))[0]
+
+
+@pytest.mark.parametrize("times", [1, 2])
+def test_an_init_ok_may_have_any_fields_and_a_second_one_is_a_warning(
+    times: int, tmp_path: Path
+) -> None:
+    start = f"""asked = json.loads(sys.stdin.readline())
+body = {{**asked["body"], "type": "init_ok", "in_reply_to": 1}}
+line = json.dumps({{"src": "n0", "dest": asked["src"], "body": body}}) + "\\n"
+node_id = "n0"
+print({times} * line, end="", flush=True)"""
+    record = run(tmp_path, node(tmp_path, start), "--time-limit 1")
+    assert not problems(record)
+    assert any("n0 answered init twice" in text for text in findings(record)) == (times == 2)
+
+
+def test_a_message_that_is_just_being_printed_does_not_lack_its_newline() -> None:
+    assert not Pipes.of(None, b'{"src": "n0", "bo', is_closed=False).unended
+    assert Pipes.of(None, b'{"src": "n0"}', is_closed=False).unended
+
+
+def test_killed_and_paused_processes_come_back(tmp_path: Path) -> None:
+    words = "-w lin-kv --concurrency 100n --time-limit 2"
+    faults = "--nemesis kill,pause --nemesis-interval 0.2 --kill-targets one"
+    record = run(tmp_path, node(tmp_path), f"{words} {faults}")
+    steps = [op.f for op in record.history if op.process == "nemesis"]
+    assert not problems(record) and {"stop-kill", "stop-pause"} <= {*steps}
+    log = (tmp_path / "node-logs" / "n0.log").read_text()
+    assert log.count("--- n0: start ") == 1 + steps.count("stop-kill") / 2
+    restarted = min(op.time for op in record.history if op.f == "stop-kill")
+    assert any(op.type == "ok" and op.time > restarted for op in record.history)
+
+
+def test_the_first_node_starts_last_and_messages_to_it_wait(tmp_path: Path) -> None:
+    program = 'node.on_init(lambda: node.send("n0", {"type": "hello"}))'
+    for seed in range(20):
+        record = simulate(tmp_path, program, f"-w echo --node-count 3 --rate 0 --seed {seed}")
+        assert not problems(record)
+        sent = {m.dest: m.sent_at for m in record.messages if m.type == "init"}
+        assert sent["n1"] == sent["n2"] < sent["n0"] <= MAX_START_DELAY_SECONDS * SECOND
+        hellos = [m for m in record.messages if m.type == "hello"]
+        assert len(hellos) == 3 and all(message.received_at for message in hellos)
+
+
+def test_a_node_knows_its_id_when_a_timer_of_100_ms_ends(tmp_path: Path) -> None:
+    timer = "threading.Timer(0.1, lambda: node_id or os._exit(3)).start()"
+    late = 0
+    for seed in range(20):
+        folder = tmp_path / str(seed)
+        folder.mkdir()
+        words = f"--node-count 3 --rate 0 --time-limit 0.15 --seed {seed}"
+        late += bool(run(folder, node(folder, timer), words).metadata.crash)
+    assert late < 4  # on a busy machine, a process may be late by itself

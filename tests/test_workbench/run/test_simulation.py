@@ -1,0 +1,312 @@
+"""Simulated nodes: a seed repeats a run, kills strike anywhere, and what cannot be simulated."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections import Counter
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from test_workbench.support.simulated import ECHO, NODE, ends, problems, simulate
+from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable
+from workbench import clock
+from workbench.clock import SECOND
+from workbench.run import simulation
+
+EVERY_FAULT = "partition,loss,duplicate,pause,clock,kill"
+
+
+def pythons() -> list[str]:
+    """An interpreter of each version from 3.10 to 3.13 that is installed."""
+    names = [f"python3.{minor}" for minor in range(10, 14)]
+    installed = Path.home().glob(".pyenv/versions/3.1[0-3].*/bin/python3")
+    candidates = {sys.executable, *map(str, installed), *filter(None, map(shutil.which, names))}
+    version = "import sys; print(sys.version_info[:2])"
+    by_version = {}
+    for python in sorted(candidates):
+        done = subprocess.run([python, "-c", version], capture_output=True, text=True)
+        if done.returncode == 0:  # else it is a shim of a version that is not installed
+            by_version[done.stdout] = python
+    return [*by_version.values()]
+
+
+def written(folder: Path, python: str, seed: int = 1) -> dict[str, str]:
+    """Runs raft.py with every fault. Returns the files of the run."""
+    folder.mkdir()
+    words = f"""-w lin-kv --bin {ROOT}/raft.py --simulate --seed {seed} --node-count 3 --rate 100
+        --time-limit 5 --latency 10 --latency-dist exponential --nemesis-interval 1
+        --search 0 --nemesis {EVERY_FAULT} -- --data-dir {{run}}/data"""
+    environment = {**ENVIRONMENT, "MAELSTROM_REPORT": "yes", "PYTHONHASHSEED": "random"}
+    command = [python, str(ROOT / "maelstrom"), "test", *words.split()]
+    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    run = folder / "store" / "latest"
+    names = ("history.edn", "results.edn", "messages.jsonl")
+    paths = [*map(run.joinpath, names), *run.glob("node-logs/*")]
+    return {path.name: path.read_text().replace(os.path.realpath(run), "") for path in paths}
+
+
+def test_a_seed_gives_the_same_files_in_each_python_and_with_any_hash_seed(tmp_path: Path) -> None:
+    first = written(tmp_path / "first", sys.executable)
+    assert len(first) == 6 and first["history.edn"].count(":ok") > 50
+    for number, python in enumerate(pythons()):
+        again = written(tmp_path / str(number), python)
+        assert [name for name in first if again[name] != first[name]] == [], python
+    assert written(tmp_path / "other", sys.executable, 3)["history.edn"] != first["history.edn"]
+
+
+CHANCE = """#!/usr/bin/env python3
+import random, secrets, sys, time, uuid
+from node import Node
+node = Node()
+print(random.random(), random.Random().random(), uuid.uuid4(), secrets.token_hex(), time.time(),
+      time.time_ns(), time.monotonic(), time.perf_counter(), {*"abcdefgh"}, file=sys.stderr)
+node.main()
+"""
+
+
+def test_a_seed_repeats_the_order_of_sets_and_all_that_a_program_draws(tmp_path: Path) -> None:
+    program = runnable(tmp_path / "program.py", CHANCE)
+    words = f"test -w echo --simulate --seed 1 --bin {program} --rate 0 --time-limit 1"
+    for hash_seed in "1", "random":
+        maelstrom(tmp_path, *words.split(), PYTHONHASHSEED=hash_seed)
+    first, second = (log.read_text() for log in tmp_path.glob("store/echo/2*/node-logs/n1.log"))
+    assert first == second and "{'" in first
+
+
+def test_blocking_handlers_wait_in_virtual_time_and_let_others_go_on(tmp_path: Path) -> None:
+    """While one holds the lock, others wait for it. The clients are faster than 1 / 120 ms."""
+    blocking = """
+lock, inside = threading.Lock(), []
+
+@node.on("echo", blocking=True)
+def echo(msg):
+    with lock:
+        inside.append(node.sync_rpc("lin-tso", {"type": "ts"})["ts"])
+        time.sleep(0.1)
+        assert len(inside) == 1
+        inside.clear()
+    node.reply(msg, {"type": "echo_ok", "echo": msg["body"]["echo"]})
+"""
+    run = simulate(
+        tmp_path, blocking, "-w echo --time-limit 3 --rate 50 --latency 10 --concurrency 4"
+    )
+    assert not problems(run) and {op.type for op in ends(run)} == {"ok"}
+    gaps = [after.time - before.time for before, after in pairwise(ends(run))]
+    assert len(gaps) > 20 and {round(gap / SECOND, 2) for gap in gaps} == {0.12}
+
+
+def test_a_handler_gets_a_lock_that_a_sleeping_one_holds(tmp_path: Path) -> None:
+    """As in real time, where it waits for it. The import makes locks that outlive the program."""
+    program = """
+from concurrent.futures import ThreadPoolExecutor
+locks = threading.Lock(), threading.RLock()
+
+def echo(msg):
+    for lock in locks:
+        with lock:
+            if "msg_id" in msg["body"]:
+                time.sleep(0.1)
+    node.reply(msg, {"type": "echo_ok", "echo": msg["body"].get("echo")})
+
+node.on("echo", echo, blocking=True)
+node.on("hello", echo)
+node.every(0.03, lambda: node.send(node.node_id, {"type": "hello"}))
+"""
+    run = simulate(tmp_path, program, "-w echo --time-limit 3 --rate 50 --concurrency 4")
+    assert not problems(run) and {op.type for op in ends(run)} == {"ok"}
+
+
+def test_timers_go_by_the_nodes_clock(tmp_path: Path) -> None:
+    tick = 'node.every(0.1, lambda: node.send(node.node_id, {"type": "tick"}))'
+    words = "-w echo --rate 0 --time-limit 5 --nemesis clock --nemesis-interval 1000 --seed 3"
+    run = simulate(tmp_path, tick, words)
+    rate = run.history[1].value["n0"]
+    sent = [message.sent_at for message in run.messages if message.type == "tick"]
+    gaps = {round(after - before, -2) for before, after in pairwise(sent[1:])}
+    assert rate != 1 and gaps == {round(0.1 * SECOND / rate, -2)}
+
+
+STORE = """
+folder = sys.argv[1]
+
+def open():
+    global db
+    db = sqlite3.connect(folder + "/db")
+    db.execute("CREATE TABLE IF NOT EXISTS rows (value)")
+    node.log("rows: %d" % db.execute("SELECT count(*) FROM rows").fetchone())
+
+node.on_init(open)
+
+@node.on("echo")
+def echo(msg):
+    node.log("began")
+    with db:
+        db.execute("INSERT INTO rows VALUES (1)")
+        node.log("wrote one")
+        db.execute("INSERT INTO rows VALUES (2)")
+        node.log("wrote both")
+    node.log("committed")
+    turn = node.random.random()
+    for _ in range(3):
+        node.send(node.node_id, {"type": "hello", "turn": turn})
+    node.reply(msg, {"type": "echo_ok", "echo": msg["body"]["echo"]})
+"""
+
+
+def test_a_kill_strikes_before_any_statement_and_in_the_midst_of_the_output(tmp_path: Path) -> None:
+    words = "--rate 50 --concurrency 300 --nemesis kill --nemesis-interval 0.5 --kill-targets one"
+    run = simulate(tmp_path, STORE, f"-w echo {words} -- {tmp_path}")
+    assert not problems(run)
+    (log,) = tmp_path.glob("*/node-logs/n0.log")
+    last_words = Counter(re.findall(r"\d  (.*)\n.*--- n0: killed", log.read_text()))
+    assert {"began", "wrote one", "wrote both", "committed"} <= last_words.keys()
+    assert all(int(rows) % 2 == 0 for rows in re.findall("rows: (.*)", log.read_text()))
+    hellos = [message.body for message in run.messages if message.type == "hello"]
+    assert {*Counter(hellos).values()} == {1, 2, 3}
+
+
+ENDLESS = {
+    "@node.on('echo')\ndef wait(msg):\n    while True: pass": (
+        "n0 cannot be simulated: wait (program.py, line 7) has not returned after "
+    ),
+    "node.on('echo', lambda msg: threading.Semaphore(0).acquire(), blocking=True)": (
+        "n0 cannot be simulated: a blocking handler runs without end, or waits for something other"
+    ),
+    "node.every(0, lambda: None)": "n0 cannot be simulated: its timers take more than 20,000 turns",
+    "node.on('hello', lambda msg: [node.send('n0', msg['body']) for _ in 'ab'])\n"
+    "node.after(1, lambda: node.send(node.node_id, {'type': 'hello'}))": (
+        "n0 cannot be simulated: it gets more than 20,000 messages in a second"
+    ),
+}
+
+
+@pytest.mark.parametrize("program", ENDLESS)
+def test_what_has_no_end_ends_the_run(
+    program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(simulation, "MAX_TURN_SECONDS", 1.0)  # enough even on a busy machine
+    assert ENDLESS[program] in simulate(tmp_path, program, "-w echo --time-limit 3").metadata.crash
+
+
+@pytest.mark.parametrize("blocking", [False, True])
+def test_a_handler_is_not_blamed_for_the_time_in_which_the_bench_was_stopped(
+    blocking: bool, tmp_path: Path
+) -> None:
+    """As with Ctrl-Z. A shell lets it go on."""
+    stop = f"kill -STOP $PPID; sleep {simulation.MAX_TURN_SECONDS + 1}; kill -CONT $PPID"
+    program = runnable(
+        tmp_path / "program.py",
+        NODE.format(f"""
+import os
+
+@node.on("echo", blocking={blocking})
+def echo(msg):
+    os.system({stop!r})
+    node.reply(msg, {{"type": "echo_ok", "echo": "x"}})
+"""),
+    )
+    words = f"test -w echo --simulate --node-count 1 --time-limit 1 --bin {program}"
+    status, out, _ = maelstrom(tmp_path, *words.split(), "--operations", '[0 0 :echo "x"]')
+    assert status == 0, out
+
+
+def test_a_handler_is_not_blamed_for_the_wait_for_a_core(monkeypatch: pytest.MonkeyPatch) -> None:
+    def alarm(time: float, waited: float) -> None:
+        monkeypatch.setattr(clock, "REAL_TIME", lambda: time)
+        monkeypatch.setattr(clock, "core_wait", lambda: waited)
+        watchdog.on_alarm(0, None)
+
+    watchdog = clock.Watchdog()
+    watchdog.start(5)
+    watchdog.stop()  # this test gives the alarms
+    alarm(time=0, waited=0)
+    alarm(time=60, waited=56)
+    with pytest.raises(clock.Overdue):
+        alarm(time=61, waited=56)
+
+
+REFUSED = {
+    "threading.Timer(1, print).start()": "it starts a thread of its own. Use node.every or",
+    "def echo(msg): threading.Thread(target=print).start()\n"
+    "node.on('echo', echo, blocking=True)": "it starts a thread of its own. Use node.every or",
+    "node.on('echo', lambda msg: time.sleep(1))": "it calls time.sleep(1) outside of a blocking",
+}
+
+
+@pytest.mark.parametrize("program", REFUSED)
+def test_what_cannot_be_simulated_is_refused(program: str, tmp_path: Path) -> None:
+    assert REFUSED[program] in simulate(tmp_path, program, "-w echo").metadata.crash
+
+
+def test_the_nodes_of_a_run_share_the_time_but_no_module(tmp_path: Path) -> None:
+    """Also if it is imported by a handler."""
+    (tmp_path / "beside.py").write_text("seen = []")
+    program = runnable(
+        tmp_path / "program.py",
+        NODE.format("""
+@node.on_init
+def init():
+    import beside
+    beside.seen.append(node.node_id)
+    node.log(f"{beside.seen} {time.time() < 1} {time.perf_counter_ns() < 1e9}")
+"""),
+    )
+    simulate(tmp_path, program, "-w echo --node-count 3 --rate 0 --time-limit 1")
+    logs = [log.read_text() for log in sorted(tmp_path.glob("*/node-logs/*.log"))]
+    assert len(logs) == 3
+    for number, log in enumerate(logs):
+        assert f"['n{number}'] True True" in log
+
+
+def test_each_life_of_each_node_has_its_own_arguments(tmp_path: Path) -> None:
+    words = "-w echo --node-count 3 --time-limit 5 --nemesis kill --nemesis-interval 1 -- x"
+    assert not problems(simulate(tmp_path, f"sys.argv.pop(1)\n{ECHO}", words))
+
+
+def test_a_program_may_exit_after_its_main(tmp_path: Path) -> None:
+    text = NODE.format(ECHO).replace("node.main()", "sys.exit(node.main())")
+    program = runnable(tmp_path / "program.py", text)
+    run = simulate(tmp_path, program, "-w echo --time-limit 1")
+    assert ends(run) and not problems(run)
+
+
+def test_ctrl_c_ends_a_handler_that_never_returns(tmp_path: Path) -> None:
+    program = f"import os\n{ECHO}    os.kill(os.getpid(), 2)\n    while True: pass"
+    crash = simulate(tmp_path, program, "-w echo").metadata.crash
+    assert "echo (program.py, line 11) has not returned after " in crash
+
+
+NO_NODES = {
+    "while True: input()": "program cannot be simulated: it makes no Node of node.py",
+    "from node import Node; Node()": "ended by itself with exit status 0 (but a node must run",
+    "import node; raise SystemExit(3)": "n0 ended by itself with exit status 3",
+    "import node; 1 / 0": "n0 ended by itself with ZeroDivisionError: division by zero",
+    "#!/bin/sh\nexec node": "only a Python program can be simulated",
+    "#!/usr/bin/env python3\nif:": "line 2: invalid syntax",
+}
+
+
+@pytest.mark.parametrize("text", NO_NODES)
+def test_a_program_that_is_no_node_ends_the_run(text: str, tmp_path: Path) -> None:
+    program = runnable(tmp_path / "program", text)
+    assert NO_NODES[text] in simulate(tmp_path, program, "-w echo").metadata.crash
+
+
+def test_constants_replace_those_of_the_program_and_later_ones_derive_from_them(
+    tmp_path: Path,
+) -> None:
+    program = f"LIMIT = 5\nDOUBLE = 2 * LIMIT\nnode.log(f'double: {{DOUBLE}}')\n{ECHO}"
+    words = "-w echo --time-limit 1 --constants"
+    assert not problems(simulate(tmp_path, program, f"{words} LIMIT=7"))
+    (log,) = tmp_path.glob("*/node-logs/n0.log")
+    assert "double: 14" in log.read_text()
+    assert (
+        "it has no constant SIZE" in simulate(tmp_path, program, f"{words} SIZE=7").metadata.crash
+    )

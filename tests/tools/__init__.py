@@ -1,0 +1,1 @@
+"""Development tools: the soak, the benchmark, the pages of `make why`, and scripted clusters."""

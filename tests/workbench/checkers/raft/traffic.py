@@ -1,0 +1,228 @@
+"""Reads the messages of a Raft from the journal of a run."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, NamedTuple
+
+from workbench.model.finding import Finding
+from workbench.model.journal import Envelope
+from workbench.model.protocol import Body
+from workbench.model.record import Record
+
+COMMON_FIELDS = {"type", "msg_id", "in_reply_to", "term"}
+# The other fields of each message: those of the tutorial, and those of raft.py
+FORMS = {
+    "request_vote": (
+        {"candidate_id", "last_log_index", "last_log_term"},
+        {"last_log_index", "last_log_term", "pre_vote", "echo", "cluster"},
+    ),
+    "request_vote_res": ({"vote_granted"}, {"granted", "pre_vote", "echo", "cluster"}),
+    "append_entries": (
+        {"leader_id", "prev_log_index", "prev_log_term", "entries", "leader_commit"},
+        {
+            "prev_log_index",
+            "prev_log_term",
+            "entries",
+            "leader_commit",
+            "echo",
+            "backlog",
+            "election_timeout",
+            "cluster",
+        },
+    ),
+    "append_entries_res": ({"success"},),  # and any others, such as match_index
+}
+RAFT_PY_TYPES = {"forward", "probe", "probe_res"}  # they have a term, but no vote and no entry
+UNKNOWN_INDEX = -math.inf
+
+
+class Foreign(ValueError):
+    """A Raft has other messages than the tutorial's. The text says how they differ."""
+
+
+class EntryId(NamedTuple):
+    """Names an entry. Of two logs, the one with the greater last entry is more up to date."""
+
+    term: int
+    at: float  # its index, or UNKNOWN_INDEX
+
+    def __str__(self) -> str:
+        entry = "an entry" if self.at == UNKNOWN_INDEX else f"entry {self.at}"
+        return f"{entry} of term {self.term}"
+
+
+@dataclass(eq=False)
+class Message:
+    """Any message of a run. The four of figure 2 have their own classes, but pre-votes do not."""
+
+    envelope: Envelope
+    body: Body
+    term: int = 0
+    request: Message | None = None  # the request that it answers, if that is certain
+
+    @property
+    def src(self) -> str:
+        return self.envelope.src
+
+    @property
+    def dest(self) -> str:
+        return self.envelope.dest
+
+    @property
+    def time(self) -> int:
+        """When it was sent, in ns."""
+        return self.envelope.sent_at
+
+    @property
+    def is_snapshot(self) -> bool:
+        return "snapshot" in self.envelope.type
+
+    @property
+    def is_write(self) -> bool:
+        """Whether it is an operation that changes data. A message that only wraps one is not."""
+        match self.body:
+            case {"type": "txn", "txn": list(micro_ops)}:
+                functions = (op[0] for op in micro_ops if isinstance(op, list) and op)
+                return any(function in ("w", "append") for function in functions)
+            case _:
+                return self.envelope.type in ("write", "cas")
+
+    @property
+    def fulfils(self) -> Message | None:
+        """The request that this message answers with success, as write_ok does a write."""
+        request = self.request
+        return request if request and self.envelope.type == f"{request.envelope.type}_ok" else None
+
+
+class RequestVote(Message):
+    @property
+    def last_entry(self) -> EntryId:
+        """The last entry of the candidate's log."""
+        return EntryId(self.body["last_log_term"], self.body["last_log_index"])
+
+
+class VoteResult(Message):
+    @property
+    def granted(self) -> Any:
+        return self.body.get("vote_granted", self.body.get("granted"))
+
+
+class AppendEntries(Message):
+    @property
+    def entries(self) -> list[Any]:
+        return self.body["entries"] or []  # in Go, it may be null
+
+    @property
+    def prev_index(self) -> int:
+        return int(self.body["prev_log_index"])
+
+    @property
+    def prev_term(self) -> int:
+        return int(self.body["prev_log_term"])
+
+    @property
+    def last_index(self) -> int:
+        return self.prev_index + len(self.entries)
+
+    @cached_property
+    def terms(self) -> dict[int, int]:
+        """The terms of the previous entry and of the new ones, by index, if they can be read."""
+        terms = enumerate([self.prev_term, *map(_term_of, self.entries)], self.prev_index)
+        return {index: term for index, term in terms if type(term) is int}
+
+
+class AppendResult(Message):
+    @property
+    def success(self) -> Any:
+        return self.body["success"]
+
+    @property
+    def details(self) -> list[Any]:
+        """The values of the fields that the tutorial does not have, such as match_index."""
+        return [self.body[name] for name in self.body.keys() - COMMON_FIELDS - {"success"}]
+
+    @property
+    def has_excuse(self) -> bool:
+        """Whether a refusal may have another reason than the log, such as "busy"."""
+        return any(type(value) not in (int, type(None)) for value in self.details)
+
+    @property
+    def append(self) -> AppendEntries | None:
+        """The request that it answers, if that is certain, and if both are of one term."""
+        request = self.request
+        return request if isinstance(request, AppendEntries) and request.term == self.term else None
+
+
+CLASSES = {
+    "request_vote": RequestVote,
+    "request_vote_res": VoteResult,
+    "append_entries": AppendEntries,
+    "append_entries_res": AppendResult,
+}
+
+
+def read(record: Record) -> list[Message]:
+    """Returns the messages of a Raft, up to those that were not kept; none for another program.
+
+    Raises Foreign if they are not those of the tutorial.
+    """
+    types = {envelope.type for envelope in record.messages}
+    if not {"request_vote", "append_entries"} <= types:
+        return []
+    messages, requests = list[Message](), dict[tuple[str, str], Message | None]()
+    for envelope in record.messages:
+        if envelope.sent_at > record.gap[0] or (envelope.type in FORMS and not envelope.is_whole):
+            break
+        message = _parse(envelope)
+        message.request = requests.get((message.dest, str(envelope.in_reply_to)))
+        messages.append(message)
+        if envelope.msg_id is not None:  # an id that is used again proves nothing
+            id = message.src, str(envelope.msg_id)
+            requests[id] = None if id in requests else message
+    return messages if FORMS.keys() <= types else []  # else the answers are not written yet
+
+
+def _parse(envelope: Envelope) -> Message:
+    body = envelope.content
+    if envelope.type in FORMS:
+        _verify(envelope, body)
+        if not body.get("pre_vote"):
+            return CLASSES[envelope.type](envelope, body, body["term"])
+    elif envelope.type in RAFT_PY_TYPES and "cluster" in body:
+        pass
+    elif any("term" in name.lower() for name in body) and "snapshot" not in envelope.type:
+        raise Foreign(f"the tutorial has no message {envelope.type}")
+    return Message(envelope, body)
+
+
+def _verify(envelope: Envelope, body: Body) -> None:
+    """Raises Foreign if a message of one of the tutorial's types has another form."""
+    kind, fields = envelope.type, body.keys() - COMMON_FIELDS
+    if fields not in FORMS[kind]:
+        if missing := FORMS[kind][0] - fields:
+            raise Foreign(f"{kind} lacks the tutorial's field {min(missing)}")
+        if kind != "append_entries_res":
+            raise Foreign(f"the tutorial's {kind} has no field {min(fields - FORMS[kind][0])}")
+    for name in ["term", *(name for name in fields if name.startswith(("last_", "prev_")))]:
+        if type(body.get(name)) is not int:
+            raise Foreign(f"the {name} of {kind} is no integer")
+    if kind == "append_entries" and not isinstance(body["entries"], list | None):
+        raise Foreign("the entries of append_entries are no list")
+    if body.get("candidate_id", body.get("leader_id", envelope.src)) != envelope.src:
+        raise Foreign(f"{kind} names another node than its sender")
+
+
+def _term_of(entry: Any) -> Any:
+    """Returns the term of an entry: its field, or the first of [term, request] in raft.py."""
+    if isinstance(entry, list) and [*map(type, entry)] in ([int, list], [int, type(None)]):
+        return entry[0]
+    return entry.get("term") if isinstance(entry, dict) else None
+
+
+def breach(rule: str, text: str, hint: str, *proof: Message) -> Finding:
+    """Says that these messages break a rule. `rule` is the name of its page in `make why`."""
+    last, ids = proof[-1], tuple(message.envelope.id for message in proof)
+    return Finding(text, hint, node=last.src, time=last.time, messages=ids, topic=rule)

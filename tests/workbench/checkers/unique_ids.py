@@ -1,0 +1,61 @@
+"""Checks that no two `generate` operations return the same id.
+
+Only ok operations count. Ids are compared as in Clojure: 1, 1.0 and "1" are three ids, and two
+nulls are one id twice. Jepsen's checker reports the range of the ids, and crashes if they have no
+order, such as 1 and "a". So the verdict is then unknown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cmp_to_key
+from typing import Any
+
+from workbench.checkers.clojure import clojure_sorted, compare
+from workbench.model.edn import identity
+from workbench.model.finding import Finding
+from workbench.model.history import Op, show
+from workbench.model.verdict import Verdict, at, reason
+
+MAX_DUPLICATES_LISTED = 48
+MIXED_IDS_REMEDY = "Let all ids be strings, or all be numbers."
+
+
+def check(ops: Sequence[Op]) -> Verdict:
+    generated = [op for op in ops if op.f == "generate"]
+    acknowledged = [op for op in generated if op.type == "ok"]
+    owners: dict[Any, list[Op]] = {}  # by id: the completions that returned it
+    for op in acknowledged:
+        owners.setdefault(identity(op.value), []).append(op)
+    duplicated = [group for group in owners.values() if len(group) > 1]
+    valid: bool | None = not duplicated
+    why = [*map(_explain_duplicate, duplicated)]
+    try:
+        span = _range([op.value for op in acknowledged])
+    except TypeError as error:
+        valid, span = None, None
+        text = f"{error}, so the real checker crashes on these ids. {MIXED_IDS_REMEDY}"
+        why.insert(0, reason(text))
+    worst = sorted(duplicated, key=len, reverse=True)[:MAX_DUPLICATES_LISTED]
+    worst = clojure_sorted(worst, key=lambda group: group[0].value)
+    entries = {
+        "attempted-count": sum(op.type == "invoke" for op in generated),
+        "acknowledged-count": len(acknowledged),
+        "duplicated-count": len(duplicated),
+        "duplicated": {identity(group[0].value): len(group) for group in worst},
+        "range": span,
+    }
+    return Verdict.of(valid, entries, why)
+
+
+def _range(ids: list[Any]) -> list[Any]:
+    """Returns the least and the greatest id. Raises TypeError for ids without an order."""
+    present = [value for value in ids if value is not None]
+    key = cmp_to_key(compare)
+    return [min(present, key=key), max(present, key=key)] if present else [None, None]
+
+
+def _explain_duplicate(completions: list[Op]) -> Finding:
+    owners = " and ".join(f"process {op.process} {at(op)}" for op in completions[:2])
+    text = f"The id {show(completions[0].value)} is not unique: {owners} received it."
+    return reason(text, *completions[:2])

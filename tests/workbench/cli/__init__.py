@@ -1,0 +1,1 @@
+"""The commands of `./maelstrom`, and their flags."""

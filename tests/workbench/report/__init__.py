@@ -1,0 +1,1 @@
+"""Everything that the user reads: diagnostics, traces, the console and the HTML report."""

@@ -1,0 +1,168 @@
+"""Shows a run in the terminal: Jepsen's log lines, and a progress line."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sys
+from collections import Counter, deque
+from collections.abc import Mapping
+from datetime import datetime, timezone
+from statistics import median_low
+
+from workbench.clock import SECOND, milliseconds, now
+from workbench.model.history import Op, outcome, paired, shorten
+from workbench.model.journal import shown
+from workbench.model.protocol import Aborted, Message
+from workbench.model.record import Record
+from workbench.run.observer import Observer
+from workbench.store.history import to_txt
+from workbench.store.roles import State, leader, parse_state
+
+LATENCY_WINDOW_OPS = 20  # the progress line shows the median of this many latest latencies
+GREEN, RED, YELLOW = "\x1b[32m", "\x1b[31m", "\x1b[33m"
+MAX_OPERATION_CHARS = 300
+
+
+class Console:
+    """Prints lines to stdout in Jepsen's format, and the progress.
+
+    On a terminal, the progress is a single line that is updated in place. Elsewhere it is a new
+    log line every few seconds. `lost` is the first error of writing to stdout; after it the
+    console prints nothing. A closed stdout must not cost the run its results.
+    """
+
+    def __init__(self, is_quiet: bool = False) -> None:
+        self._is_quiet = is_quiet  # prints nothing
+        self.log: list[str] = []  # all lines, including the hidden ones
+        self._out = sys.stdout  # a simulated node redirects sys.stdout during its turns
+        self._is_terminal = self._out.isatty() and os.environ.get("TERM") != "dumb"
+        # NO_COLOR: see https://no-color.org
+        self._has_colours = self._is_terminal and not os.environ.get("NO_COLOR")
+        self._progress = ""
+        self.progress_interval = 0.2 if self._is_terminal else 5.0  # seconds
+        self.lost: OSError | None = None
+
+    def info(self, thread: str, text: str) -> None:
+        """Prints a line like those of Jepsen's log."""
+        now = f"{datetime.now(timezone.utc):%Y-%m-%d %H:%M:%S,%f}"[:-3]
+        self.print(f"{now}{{GMT}}\tINFO\t[{thread}] {text}")
+
+    def print(self, text: str = "", colour: str = "", is_shown: bool = True) -> None:
+        """Prints text above the progress line; the colour is used only on a terminal."""
+        self.log.append(f"{text}\n")
+        if not is_shown:
+            return
+        if colour and self._has_colours:
+            text = f"{colour}{text}\x1b[0m"
+        clear = "\r\x1b[K" if self._progress else ""
+        self._write(f"{clear}{text}\n{self._progress}", flush=self._is_terminal)
+
+    def progress(self, text: str) -> None:
+        """Shows the progress; an empty text removes the line."""
+        if self._is_terminal:
+            # A wider text would wrap into a second line that is never overwritten. The last column
+            # stays free, because some terminals wrap as soon as it is filled.
+            text = text[: shutil.get_terminal_size().columns - 1]
+            self._write(f"\r\x1b[K{text}", flush=True)
+            self._progress = text
+        elif text:
+            self.info("workbench", text)
+            self.flush()
+
+    def working(self, text: str) -> None:
+        """Shows the current activity in the progress line, on a terminal only."""
+        if self._is_terminal:
+            self.progress(text)
+
+    def flush(self) -> None:
+        """Flushes stdout."""
+        self._write("", flush=True)
+
+    def close(self) -> None:
+        """Raises OSError if some of the output could not be printed."""
+        if self.lost:
+            raise OSError(self.lost.errno, self.lost.strerror, "stdout") from self.lost
+
+    def _write(self, text: str, flush: bool) -> None:
+        if self.lost or self._is_quiet:
+            return
+        try:
+            self._out.write(text)
+            if flush:
+                self._out.flush()
+        except OSError as error:
+            self.lost = error
+
+
+class Progress(Observer):
+    """Shows a run on the console while it is running."""
+
+    def __init__(self, record: Record, console: Console) -> None:
+        self._record, self._console = record, console
+        self.states: dict[str, State] = {}  # by node: the role that it last logged
+        self._events_read = 0
+        self._invocations: dict[int | str, Op] = {}  # invocations of the operations in progress
+        self._completions: Counter[str] = Counter()  # completed operations by outcome
+        self._latencies: deque[int] = deque(maxlen=LATENCY_WINDOW_OPS)  # latencies in ns
+
+    def on_op(self, worker: int | str, op: Op) -> None:
+        if self._record.options.shows_operations:
+            name = worker if isinstance(worker, str) else f"worker {worker}"
+            text = shorten(to_txt(op), MAX_OPERATION_CHARS)
+            self._console.info(f"jepsen {name}", f"jepsen.util: {text}")
+
+    def on_message(self, event: str, message: Message) -> None:
+        if getattr(self._record.options, f"log_net_{event}", False):
+            self._console.info("net", f":{event} {shown(message)}")
+
+    def on_stderr(self, node_id: str, line: str) -> None:
+        if state := parse_state(node_id, line):
+            self.states[node_id] = state
+        if self._record.options.log_stderr:
+            self._console.info(f"{node_id} stderr", line)
+
+    def on_kill(self, node_id: str) -> None:
+        self.states.pop(node_id, None)
+
+    def on_recovery(self) -> None:
+        self._console.progress("")
+        self._console.info("workbench", "Waiting for recovery...")
+        self._console.flush()
+
+    def on_analysis(self) -> None:
+        self._console.progress("")
+        self._console.info("workbench", "analyzing the history...")
+
+    async def watch(self, active_faults: Mapping[str, str]) -> None:
+        """Shows the progress line until the time limit. Aborts the run if stdout fails."""
+        start = now()
+        while (elapsed := now() - start) < self._record.options.time_limit:
+            if self._console.lost:  # nobody can read the output any more
+                raise Aborted(f"stdout cannot be written to: {self._console.lost.strerror}")
+            faults = ", ".join(f"{name}: {label}" for name, label in active_faults.items())
+            self._console.progress(self.line(int(elapsed * SECOND), faults))
+            await asyncio.sleep(self._console.progress_interval)
+
+    def line(self, elapsed: int, faults: str) -> str:
+        """Returns the line; `elapsed` is in ns since the start."""
+        events = self._record.history[self._events_read :]
+        self._events_read += len(events)
+        for op, invocation in paired(events, self._invocations):
+            self._completions[outcome(op)] += 1
+            if op.type == "ok":
+                self._latencies.append(op.time - invocation.time)
+        seconds, total = elapsed / SECOND, self._completions.total()
+        parts = [f"{seconds:.0f} of {self._record.options.time_limit:g} s", f"{total:,} operations"]
+        if total and seconds:
+            served = self._completions["ok"] + self._completions["rejected"]
+            parts += [f"{served / total:.0%} served", f"{total / seconds:,.1f}/s"]
+        if self._latencies:
+            parts.append(f"{milliseconds(median_low(self._latencies))} ms")
+        if leadership := leader(self.states):
+            node_id, term = leadership
+            parts.append(f"{node_id} leads term {term}")
+        elif self.states:  # nodes that never report roles may have no leader at all
+            parts.append("no leader heard")
+        return ", ".join([*parts, faults] if faults else parts)

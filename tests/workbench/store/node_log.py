@@ -1,0 +1,74 @@
+"""The log of a node, node-logs/<node>.log: its lines on stderr, each behind the run's time.
+
+If a line on stdout that is no message ends the run, that line and the next ones are here, too.
+
+     0.012  --- n1: start 1
+     0.241  n1 term 1: follower of n0
+     6.125  --- n1: killed
+
+Times are in seconds on the history's clock. Marks, which begin with ---, are the bench's own. A
+simulation's times have six decimals, because they are exact.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from workbench.clock import now
+from workbench.model.protocol import Aborted
+
+MARK_PREFIX = "--- "
+TIMED_LINE = re.compile(r" *(\d+\.\d+)  (.*)")
+
+
+class NodeLog:
+    """Writes a node's log, across restarts of the node."""
+
+    def __init__(self, folder: Path, node_id: str, decimals: int = 3) -> None:
+        self._path = folder / f"{node_id}.log"
+        self._file = self._path.open("wb", buffering=0)
+        self._node_id, self._decimals, self._starts = node_id, decimals, 0
+
+    def started(self) -> None:
+        """Marks the start of a process of the node."""
+        self._starts += 1
+        self.mark(f"start {self._starts}")
+
+    def mark(self, text: str) -> None:
+        self.write([f"{MARK_PREFIX}{self._node_id}: {text}".encode()])
+
+    def write(self, lines: Iterable[bytes]) -> None:
+        """Writes lines, given without their line ends."""
+        time = f"{now():{self._decimals + 4}.{self._decimals}f}  ".encode()
+        data = memoryview(b"".join(time + line + b"\n" for line in lines))
+        try:
+            while data and not self._file.closed:
+                data = data[self._file.write(data) :]
+        except OSError as error:
+            self._file.close()
+            why = f"has a log that cannot be written: {error.strerror}"
+            raise Aborted(f"{self._node_id} {why}") from error
+
+    def last_words(self) -> list[str]:
+        """Returns the lines that the node printed in the last second before its last line."""
+        last = deque[tuple[float, str]]()
+        for time, text in read(self._path):
+            while last and (last[0][0] < time - 1 or text.startswith(MARK_PREFIX)):
+                last.popleft()
+            if not text.startswith(MARK_PREFIX):
+                last.append((time, text))
+        return [text for _, text in last]
+
+    def close(self) -> None:
+        self._file.close()
+
+
+def read(log: Path) -> Iterator[tuple[float, str]]:
+    """Yields the time, in seconds, and the text of each line. Lines without a time are skipped."""
+    with log.open("rb") as lines:  # read line by line: a log may exceed the memory
+        for line in lines:
+            if match := TIMED_LINE.match(line.decode(errors="replace")):
+                yield float(match[1]), match[2].rstrip()

@@ -1,0 +1,73 @@
+"""echo: a node sends each payload back.
+
+    {"type": "echo", "echo": "Please echo 35"}
+    {"type": "echo_ok", "echo": "Please echo 35"}
+
+Each reply must have the payload of its request. A request may stay without a
+reply, but not all of them, and none may be answered with a definite error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from workbench.model import edn
+from workbench.model.history import Op, clients, paired, show
+from workbench.model.protocol import Client
+from workbench.model.verdict import Verdict, get, reason
+from workbench.workloads.workload import Next, Worker, Workload
+
+MAX_PAYLOAD_CHARS = 300  # a finding quotes no more of a payload
+
+
+class Echo(Workload):
+    """Sends payloads, and expects them back."""
+
+    name = "echo"
+    is_stateful = False
+
+    def next(self, free: Sequence[Worker], workers: Sequence[Worker], now: float) -> Next:
+        return Next(self.random.choice(free), "echo", f"Please echo {self.random.randrange(128)}")
+
+    async def echo(self, client: Client, payload: str) -> Any:
+        """Returns the whole reply, as in Maelstrom's history."""
+        return edn.keyed(await client.call("echo", {"echo": payload}, "echo"))
+
+    def check(self, history: Sequence[Op]) -> Verdict:
+        """Requires each answer to be the payload of its request. A definite error is none.
+
+        As in Maelstrom, an operation with an unknown outcome does not count: its pairs of events
+        are those of knossos.history/pair-index, which leaves such operations out.
+        """
+        pairs = [*paired(clients(history))]
+        errors = []
+        mismatches = []
+        for op, invocation in pairs:
+            payload = invocation.value
+            if op.type == "info" or (op.type == "ok" and _payload(op.value) == payload):
+                continue
+            answer = op.value if op.type == "ok" else op.error
+            errors.append(["Expected a message with :echo", payload, "But received", answer])
+            if op.type == "ok":
+                mismatches.append((op, invocation))
+        reasons = []
+        if mismatches:
+            op, invocation = mismatches[0]
+            echo = _payload(op.value)
+            text = f"{edn.dumps(invocation.value)} came back as {show(echo, MAX_PAYLOAD_CHARS)}"
+            if echo in [invocation.value for _, invocation in pairs]:
+                text += ", the text of another request"
+            text += ", but an echo must be the same as its request "
+            text += f"(wrong replies: {len(mismatches)} of {len(pairs)})"
+            reasons.append(reason(text, op))
+        failures = len(errors) - len(mismatches)
+        if 0 < failures < len(pairs):
+            text = f"{failures} of {len(pairs)} echo operations got an error, but none may"
+            reasons.append(reason(text))
+        return Verdict.of(not errors, {"errors": errors}, reasons)
+
+
+def _payload(value: Any) -> Any:
+    """Returns the payload of a reply. A history written by hand may have it alone."""
+    return get(value, "echo") if isinstance(value, dict) else value

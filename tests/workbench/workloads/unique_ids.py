@@ -1,0 +1,36 @@
+"""unique-ids: nodes generate ids.
+
+    {"type": "generate"}
+    {"type": "generate_ok", "id": "n0-17"}
+
+No id may come twice, from whichever node. Ids may be strings or numbers, but not
+both in one run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from workbench.checkers import unique_ids
+from workbench.model.history import Op
+from workbench.model.protocol import Client
+from workbench.model.verdict import Verdict
+from workbench.workloads.workload import Workload
+
+
+class UniqueIds(Workload):
+    """Asks for ids, and expects no id twice."""
+
+    name = "unique-ids"
+    is_stateful = False
+    reuses_clients = True
+
+    def draw(self) -> tuple[str, None]:
+        return "generate", None
+
+    async def generate(self, client: Client, value: None) -> Any:
+        return (await client.call("generate", {}, "id"))["id"]
+
+    def check(self, history: Sequence[Op]) -> Verdict:
+        return unique_ids.check(history)
