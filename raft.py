@@ -4,15 +4,16 @@
     ./maelstrom test -w lin-kv --bin raft.py --time-limit 10 --node-count 3 --concurrency 2n
 
 The file grows as Maelstrom's Raft tutorial does: the state machine (`Map`), a single server
-(`Server`), the `Log`, and `Raft` with its elections and replication. You can stop reading there.
+(`Server`), the `Log`, and `Raft` with its elections and replication. Start with those.
 The rest is what a real store needs as well: `Forwarder` and `Sessions` for clients, `Snapshots`,
 `Recovery`, `Storage`, and the details of the Map. Section numbers refer to the Raft paper (Ongaro
 and Ousterhout, "In Search of an Understandable Consensus Algorithm"), "thesis" to Ongaro's.
 
 Guarantees:
 1. No request can take the cluster down. A request or a stored value may have 100 kB of ASCII JSON
-   and 100 levels, a key 64 bits if it is an integer, a transaction 1,000 operations, and a reply
-   500 kB. Beyond that, the reply is a definite error. A line that cannot be parsed is skipped.
+   and 100 levels, a key 64 bits if it is an integer, and a transaction 1,000 operations. It may
+   return 500 kB, counting each list that it appends to. Beyond that, the reply is a definite error.
+   A line that cannot be parsed is skipped.
 2. Retries and pipelining are safe. A write, cas or txn that its client sends again, unchanged and
    to any node, takes effect once and gets the original reply. This holds within the session window:
    the last 8 MB of replies to all clients, or 28,000 writes. Error 11 describes only one attempt.
@@ -211,22 +212,13 @@ LEASE_FRACTION = 0.9  # less than 1, because clocks drift
 
 # Sizes in bytes of memory
 ENTRY_OVERHEAD = 1_000  # of a log entry, in addition to its JSON
-REPLY_OVERHEAD = 280  # of a cached reply
-ITEM_OVERHEAD = 100  # of an item in a snapshot
 MESSAGE_SIZE = 1_000_000  # of the entries in one message
-CHUNK_SIZE = 100_000  # of one slice of a snapshot
-LOG_KEPT = 10_000_000  # applied entries that stay in the log, for followers that fall behind
-MAX_LOG_KEPT = 200_000_000  # the same while a follower is catching up
-DISCARD_SIZE = 5_000_000  # entries that one tick discards
-SESSION_WINDOW = 8_000_000  # cached replies; must be the same on all nodes
-
-GARBAGE_PER_TICK = 200  # trie nodes that one tick frees
 
 
 class Echo(NamedTuple):
     """Identifies a request between nodes. The reply repeats it."""
 
-    nonce: int  # of the sender's incarnation
+    nonce: int  # changes when the sender restarts, and for a second probe
     term: int
     round: int  # see `Leadership`; 0 from other roles
     sent_at: float  # on the sender's clock
@@ -237,11 +229,12 @@ class Progress:
     """What a leader knows about one follower.
 
     The leader does not wait for a reply before it sends more, and it sends each unacknowledged
-    entry twice, so that one lost message delays nothing. After a message with entries 5 to 7,
-    `next_index` is 5 and `unsent_index` is 8. The next message has 5 to 9; then they are 8 and 10.
+    entry twice, so that the next message makes up for a lost one. That takes two indexes where
+    figure 2 has one. After a message with entries 5 to 7, `next_index` is 5 and `unsent_index` is
+    8. The next message has entries 5 to 9, and then they are 8 and 10.
     """
 
-    next_index: int  # the next message starts here (figure 2)
+    next_index: int  # the next message starts here
     unsent_index: int  # the first entry that has never been sent
     match_index: int = 0  # up to this index, the follower's log equals the leader's (figure 2)
     snapshot: OutgoingSnapshot | None = None  # being sent instead of entries
@@ -311,12 +304,14 @@ class Raft(Server):
 
     The node works in *turns*: it handles the messages that have arrived or the timers that are due,
     and then calls `end_turn`. Handlers may send at once, because no message leaves before
-    `end_turn` has saved the state. On a first reading, follow these two paths:
+    `end_turn` has saved the state. On a first reading, follow these two paths, and skip the lines
+    about `recovery`, `catch_up_position`, `nonce` and `cluster`, which deal with lost disks:
 
     - An election: check_election_deadline, become_pre_candidate, request_votes, on_request_vote,
       on_request_vote_res, count_votes, become_candidate, the same again, become_leader.
-    - A write: client_req, propose, send_append_entries, on_append_entries, on_append_entries_res,
-      advance_commit_index, advance_state_machine.
+    - A write: client_req, and by way of the `Forwarder`, propose on the leader. Its end_turn calls
+      replicate_log and send_append_entries. The followers run on_append_entries, and the leader
+      on_append_entries_res. Its next end_turn calls advance_commit_index and advance_state_machine.
     """
 
     def __init__(
@@ -359,11 +354,11 @@ class Raft(Server):
         self.reset_election_deadline()
 
         # Protection against lost and misplaced files; see `Recovery` and `ClusterId`
-        self.nonce = self.node.random.getrandbits(48)  # identifies this incarnation
+        self.nonce = self.node.random.getrandbits(48)  # replies with another one are stale
         self.recovery = None if self.term else Recovery(self, saved.has_lost_state)
         self.catch_up_position = saved.catch_up_position  # (0, 0) unless it ever lost its log
         self.cluster = saved.cluster
-        self.foreign_peers: set[str] = set()  # those that have been logged
+        self.foreign_peers: set[str] = set()  # those that it has warned about
 
     def init(self) -> None:
         self.majority = majority(1 + len(self.node.other_node_ids))
@@ -373,6 +368,7 @@ class Raft(Server):
         self.node.every(RETRY_INTERVAL, self.request_votes)
 
     def tick(self) -> None:
+        """Runs the timers. The `end_turn` that follows also sends the heartbeats that are due."""
         self.check_election_deadline()
         self.forwarder.expire_requests()
         self.snapshots.tick()
@@ -399,12 +395,14 @@ class Raft(Server):
         self.election_deadline = self.node.now() + delay
 
     def check_election_deadline(self) -> None:
-        """Campaigns at the deadline, which a leader postpones while a majority replies."""
+        """Campaigns at the deadline. A leader reaches it only if it loses its majority."""
         now = self.node.now()
         if self.leadership and now < self.leadership.confirmed_at() + self.election_timeout:
             self.reset_election_deadline()
         elif now >= self.election_deadline:
-            self.leader = self.leadership = None
+            if self.leadership:
+                self.become_follower("lost its majority")  # CheckQuorum (thesis 6.2)
+            self.leader = None
             self.reset_election_deadline()
             if self.may_campaign():
                 self.become_pre_candidate()
@@ -473,21 +471,30 @@ class Raft(Server):
             self.count_votes()  # the node may be alone
 
     def on_request_vote(self, src: str, body: Body) -> None:
-        """Grants one vote in a term (5.2), and only to a log that is up-to-date (5.4.1)."""
-        theirs = body["last_log_term"], body["last_log_index"]
-        is_up_to_date = theirs >= max(self.log.position, self.catch_up_position)
         if self.node.now() < max(self.sticky_until, self.lease_end()):
-            granted = False  # the current leader is alive
+            granted = False  # leader stickiness: the current leader is alive
         elif body["pre_vote"]:
-            granted = body["term"] > self.term and is_up_to_date
+            granted = body["term"] > self.term and self.is_up_to_date(body)  # changes no state
         else:
-            self.maybe_step_down(body["term"])
-            granted = body["term"] == self.term and self.voted_for in (None, src) and is_up_to_date
-            if granted and not self.voted_for:
-                self.voted_for = src
-                self.become_follower(f"voted for {src}")
-                self.reset_election_deadline()
+            granted = self.vote(src, body)
         self.respond(src, body, pre_vote=body["pre_vote"], granted=granted)
+
+    def vote(self, src: str, body: Body) -> bool:
+        """Votes for a candidate if the rules of figure 2 allow it: at most once in a term."""
+        self.maybe_step_down(body["term"])
+        if body["term"] != self.term:
+            return False
+        granted = self.voted_for in (None, src) and self.is_up_to_date(body)
+        if granted and not self.voted_for:
+            self.voted_for = src
+            self.become_follower(f"voted for {src}")
+            self.reset_election_deadline()
+        return granted
+
+    def is_up_to_date(self, body: Body) -> bool:
+        """The election restriction: whether a candidate's log is as good as this one (5.4.1)."""
+        theirs = body["last_log_term"], body["last_log_index"]
+        return theirs >= max(self.log.position, self.catch_up_position)
 
     def on_request_vote_res(self, src: str, body: Body) -> None:
         self.maybe_step_down(body["term"])
@@ -521,9 +528,9 @@ class Raft(Server):
 
         `is_confirmed` means that a majority was still in this term after the requests were made.
         """
-        # Until its no-op is committed, a leader does not know which entries are.
+        # A new leader does not know how far the log is committed until its own no-op is.
         read_index = max(self.commit_index, leadership.first_index)
-        round = 0 if is_confirmed else leadership.round
+        round = 0 if is_confirmed else leadership.round  # round 0 is confirmed from the start
         for request in requests:
             if request.op["type"] == "read":
                 leadership.reads.append(Read(request, read_index, round))
@@ -534,7 +541,7 @@ class Raft(Server):
         """Sends a message to each follower for which one is due, and ends the round."""
         read_round = max((read.round for read in leadership.reads), default=0)
         for node_id, follower in leadership.progress.items():
-            if self.node.now() >= follower.sent_at + self.send_interval(follower, read_round):
+            if self.is_message_due(follower, read_round):
                 follower.sent_round, follower.sent_at = leadership.round, self.node.now()
                 if follower.snapshot:
                     self.snapshots.send_chunk(node_id, follower.snapshot)
@@ -542,14 +549,17 @@ class Raft(Server):
                     self.send_append_entries(node_id, follower)
         leadership.round += 1
 
-    def send_interval(self, follower: Progress, read_round: int) -> float:
-        """Returns the seconds from a follower's last message to its next one."""
-        has_new_entries = self.next_batch(follower)[1] >= follower.unsent_index
-        is_awaited_by_read = read_round > follower.sent_round
-        if follower.snapshot or not (has_new_entries or is_awaited_by_read):
-            return HEARTBEAT_FRACTION * self.election_timeout
+    def is_message_due(self, follower: Progress, read_round: int) -> bool:
+        """Whether to send a follower a heartbeat, new entries, or a round that a read needs."""
+        silence = self.node.now() - follower.sent_at
+        if silence >= HEARTBEAT_FRACTION * self.election_timeout:
+            return True
+        _, last_index = self.next_batch(follower)
+        has_news = last_index >= follower.unsent_index or read_round > follower.sent_round
+        if follower.snapshot or not has_news:
+            return False
         has_replied = follower.acked_round >= follower.sent_round
-        return 0 if has_replied else BATCH_FRACTION * self.election_timeout
+        return has_replied or silence >= BATCH_FRACTION * self.election_timeout
 
     def next_batch(self, follower: Progress) -> tuple[int, int]:
         """Returns the index before the entries of a follower's next message, and their last one."""
@@ -614,10 +624,12 @@ class Raft(Server):
                 return
 
     def on_append_entries_res(self, src: str, body: Body) -> None:
-        """Advances a follower's next index or, after a rejection, rewinds it."""
+        """Advances a follower's indexes or, after a rejection, rewinds to its match index."""
         follower = self.accept_reply(src, body)
         if not follower or follower.snapshot:
             return
+        # Even a rejection reports an index up to which the logs match.
+        follower.match_index = max(follower.match_index, body["match_index"])
         if body["success"]:
             follower.next_index = max(follower.next_index, follower.match_index + 1)
         elif Echo(*body["echo"]).round > follower.rewound_round:
@@ -626,7 +638,7 @@ class Raft(Server):
                 self.snapshots.start_sending(follower)
 
     def accept_reply(self, src: str, body: Body) -> Progress | None:
-        """Records a follower's reply, and returns its progress; None if the reply is obsolete."""
+        """Notes that a follower still follows. Returns its progress; None for an obsolete reply."""
         self.maybe_step_down(body["term"])
         echo = Echo(*body["echo"])
         if not self.leadership or echo.term != self.term:
@@ -634,7 +646,6 @@ class Raft(Server):
         follower = self.leadership.progress[src]
         if echo.round <= follower.reset_round:
             return None
-        follower.match_index = max(follower.match_index, body["match_index"])  # also if it rejects
         if echo.round > follower.acked_round:
             was_confirmed = self.leadership.confirmed_round() >= echo.round
             follower.acked_round, follower.acked_sent_at = echo.round, echo.sent_at
@@ -655,7 +666,8 @@ class Raft(Server):
         deadline = self.node.now() + TIME_SLICE
         for term, request in self.log.between(self.last_applied + 1, self.commit_index):
             if self.node.now() > deadline:
-                return self.continue_later()
+                self.continue_later()
+                break
             self.last_applied += 1
             if request:
                 res = self.sessions.apply_once(request, self.last_applied, self.apply)
@@ -669,7 +681,7 @@ class Raft(Server):
             return res
 
     def continue_later(self) -> None:
-        """Schedules a turn for unfinished work, and lets heartbeats through before it."""
+        """Schedules an empty turn, whose `end_turn` continues the work. Messages go first."""
         self.node.after(TIME_SLICE / 10, lambda: None)
 
     # Reads (section 8)
@@ -694,7 +706,8 @@ class Raft(Server):
 
         A follower votes for nobody, not even itself, for one election timeout after it hears from
         its leader, and a majority has heard from this one since `confirmed_at`. That holds only if
-        all clocks run at about the same speed, so only --lease-reads relies on it (thesis 6.4.1).
+        all clocks run at about the same speed, so no read depends on it without --lease-reads
+        (thesis 6.4.1).
         """
         if not self.leadership:
             return -math.inf
@@ -712,7 +725,10 @@ class Raft(Server):
             self.election_timeout, self.election_deadline = timeout, now + remaining
 
     def shorten_election_timeout(self, leadership: Leadership, echo: Echo) -> None:
-        """Halves the timeout if a majority replies quickly. A longer one would stretch a lease."""
+        """Halves a leader's timeout if a majority replies quickly.
+
+        It must never grow during a term: the lease would outlast the followers' stickiness.
+        """
         leadership.round_trip += (self.node.now() - echo.sent_at - leadership.round_trip) / 8
         needed = max(MIN_TIMEOUT, leadership.round_trip / ROUND_TRIP_FRACTION)
         if self.election_timeout / 2 > needed:
@@ -807,7 +823,7 @@ class Raft(Server):
     def on_probe(self, src: str, body: Body) -> None:
         """Describes this node to a peer without state. A leader forgets what that peer had."""
         if self.recovery:
-            self.recovery.advance()  # in a new cluster, its own probe must precede the election
+            self.recovery.advance()  # asks back first, while a new peer is still in term 0
         if self.leadership:
             index, round = self.log.last_index + 1, self.leadership.round
             self.leadership.progress[src] = Progress(index, index, reset_round=round - 1)
@@ -825,6 +841,9 @@ class Raft(Server):
 
 
 # Clients
+
+SESSION_WINDOW = 8_000_000  # bytes of cached replies; must be the same on all nodes
+REPLY_OVERHEAD = 280  # bytes that each cached reply counts, in addition to a txn's results
 
 
 class Forwarder:
@@ -911,8 +930,8 @@ class Sessions:
 
     The oldest replies are evicted. A copy of an evicted request must still not be applied, however
     long a paused node has held it. So the node that forwards a request first looks it up in its own
-    table, and stamps it with its last applied index. Any other copy comes later in the log, and is
-    still cached unless a later entry has been evicted.
+    table, and records its last applied index in `checked_index`. Any other copy comes later in the
+    log. So if the request is not cached, and `evicted_index` has not passed that index, it is new.
     """
 
     def __init__(self) -> None:
@@ -945,7 +964,14 @@ class Sessions:
             self.size -= oldest_size
 
 
-# Snapshots (section 7)
+# Snapshots (section 7). Sizes are in bytes of memory.
+
+LOG_KEPT = 10_000_000  # applied entries that stay in the log, for followers that fall behind
+MAX_LOG_KEPT = 200_000_000  # the same while a follower is catching up
+CHUNK_SIZE = 100_000  # of one slice of a snapshot
+ITEM_OVERHEAD = 100  # of each item in a chunk
+DISCARD_SIZE = 5_000_000  # of the entries that one tick discards
+GARBAGE_PER_TICK = 200  # trie nodes that one tick frees
 
 
 class Snapshots:
@@ -1056,7 +1082,8 @@ class Snapshots:
         follower = self.raft.accept_reply(src, body)
         if not (follower and follower.snapshot and follower.snapshot.is_at(body)):
             return
-        follower.sent_at = -math.inf
+        follower.match_index = max(follower.match_index, body["match_index"])
+        follower.sent_at = -math.inf  # the next message is due at once
         if not (body["wants_next"] and follower.snapshot.advance()):
             # It has installed the snapshot, or a restart has lost the chunks and it needs another.
             follower.snapshot = None
@@ -1190,9 +1217,9 @@ class Recovery:
         self.has_lost_state = has_lost_state  # whether the cluster is known to have had a log
         self.replies: dict[str, Body] = {}  # the latest from each peer
         self.blank_peers: set[str] = set()  # those that had no term when they replied
-        self.is_second_round = False
-        self.highest_term = 0  # of both rounds
-        self.status = ""  # as last logged
+        self.is_second_probe = False
+        self.highest_term = 0  # in the replies to both probes
+        self.status = ""  # as last noted
         # Maelstrom starts the first node last, and mutes a node that sends to one that does not
         # exist yet. So the others wait until they hear from a peer, or for a while.
         self.is_first_node = raft.node.node_id == raft.node.node_ids[0]
@@ -1206,7 +1233,9 @@ class Recovery:
         if ClusterId(*body["cluster"]).id:  # only a leader creates one
             self.has_lost_state = True
         if body["type"] == "request_vote" and src in self.blank_peers:
-            return not self.has_lost_state  # the candidate has seen the blank majority
+            # A blank peer campaigns only if it has seen a blank majority, which this node may not
+            # be able to reach itself.
+            return not self.has_lost_state
         if body["type"] in ("request_vote", "request_vote_res"):
             return self.may_be_new_cluster()
         return body["type"] in ("probe", "probe_res")
@@ -1229,15 +1258,15 @@ class Recovery:
             raft.recovery = None
             if self.is_first_node:
                 raft.become_candidate()  # there is no leader to wait for, or to disrupt
-        elif self.replies.keys() == self.peers and not self.is_second_round:
-            self.is_second_round, self.replies = True, {}
+        elif self.replies.keys() == self.peers and not self.is_second_probe:
+            self.is_second_probe, self.replies = True, {}
             raft.nonce = raft.node.random.getrandbits(48)
             self.probe()
         elif self.replies.keys() == self.peers and self.peers_have_the_state():
             self.rejoin()
         elif raft.node.now() >= self.probe_at:
             self.probe()
-            self.log_status()
+            self.note_status()
 
     def probe(self) -> None:
         self.has_probed, self.probe_at = True, self.raft.node.now() + RETRY_INTERVAL
@@ -1247,7 +1276,7 @@ class Recovery:
     def peers_have_the_state(self) -> bool:
         """Whether the peers with state overlap with every majority, and are of one cluster."""
         with_state = sum(reply["has_state"] for reply in self.replies.values())
-        overlaps = with_state + self.raft.majority > len(self.peers) + 1
+        overlaps = with_state > len(self.raft.node.node_ids) - self.raft.majority
         return overlaps and len(self.committed_clusters()) <= 1
 
     def committed_clusters(self) -> set[ClusterId]:
@@ -1261,11 +1290,11 @@ class Recovery:
         raft.voted_for = raft.node.node_id  # it may have voted in this term already
         with_state = (reply for reply in self.replies.values() if reply["has_state"])
         raft.catch_up_position = max(tuple(reply["position"]) for reply in with_state)
-        raft.cluster = min(self.committed_clusters(), default=ClusterId())
+        raft.cluster = next(iter(self.committed_clusters()), ClusterId())  # there is at most one
         raft.become_follower("recovered from its peers")
         raft.reset_election_deadline()
 
-    def log_status(self) -> None:
+    def note_status(self) -> None:
         if silent := sorted(self.peers - self.replies.keys()):
             status = f"recovering: has no state, and waits for a reply from {', '.join(silent)}"
         else:
@@ -1316,6 +1345,8 @@ class Storage:
         with self.exit_on_error():
             self.folder.mkdir(parents=True, exist_ok=True)
             self.read_counter()
+            if self.path.exists() and not os.access(self.path, os.R_OK | os.W_OK):
+                raise PermissionError("permission denied")  # SQLite's error would look like damage
             if self.commits:
                 return self.load()
             self.create()
@@ -1339,7 +1370,7 @@ class Storage:
             self.connect()
             return stored
         except (sqlite3.Error, ValueError, MemoryError) as error:
-            if any(text in str(error) for text in ("is locked", "unable to open", "I/O error")):
+            if any(text in str(error) for text in ("locked", "unable to open", "I/O", "is full")):
                 raise  # the data may be intact
             raise DamageError(" ".join(str(error).split())) from None
 
@@ -1623,7 +1654,7 @@ def parse_request(msg: Message) -> Request:
     else:
         check_key(op["key"])
     if op["type"] == "read":  # the most common request is neither logged nor cached
-        size, digest = len(f"{client}{op['key']}"), ""
+        size, digest = len(f"{client!a}{op['key']!a}"), ""
     else:
         text = encode_sorted([client, op])
         size, digest = len(text), blake2b(text.encode(), digest_size=12).hexdigest()
