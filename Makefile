@@ -27,7 +27,7 @@ check: $(INSTALLED)  ## check formatting, lints and types
 	.venv/bin/ruff check
 	.venv/bin/mypy --strict
 
-expected: $(INSTALLED)  ## update the expected output of the seeded runs
+expected: $(INSTALLED)  ## update the expected output of the seeded runs and the diagnostics
 	UPDATE_EXPECTED=1 .venv/bin/python -m pytest -n 3 -k test_expected_output
 
 why:  ## write a page for each rule of Raft, with a run that fails without it

@@ -102,7 +102,7 @@ def test_a_blocking_handler_waits_while_time_goes_on(tmp_path: Path) -> None:
 def test_a_blocking_handler_that_waits_without_end_fails_the_test(tmp_path: Path) -> None:
     wait = "__import__('queue').SimpleQueue().get()"
     world = echo(tmp_path, f"node.on('ask', lambda msg: {wait}, blocking=True)")
-    with pytest.raises(Aborted, match="a blocking handler runs without end"):
+    with pytest.raises(Aborted, match="blocked-handler"):
         world.request("n0", {"type": "ask"})
         world.advance(1)
 

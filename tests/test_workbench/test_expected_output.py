@@ -2,6 +2,7 @@
 
 After an intended change, run `make expected` and review the diff. Each case has two files:
 NAME.edn.gz is its history, and NAME.txt has its verdict on the first line, then its output.
+diagnostics.txt shows every diagnostic, and the text of the checkers' files.
 """
 
 from __future__ import annotations
@@ -9,15 +10,22 @@ from __future__ import annotations
 import gzip
 import os
 import re
+import shlex
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
+from test_workbench.support.anomalies import SKEW, WROTE_1, history, one_by_one
 from test_workbench.support.cases import BUGGY, CORRECT, PARTITIONS
+from test_workbench.support.diagnostics import examples, record_of
 from test_workbench.support.terminal import ROOT
 from workbench.cli.main import main
 from workbench.model import edn
 from workbench.model.verdict import Verdict, get
+from workbench.report.diagnostics import render
+from workbench.report.drawing import file_text
+from workbench.workloads import check_history
 
 EXPECTED = Path(__file__).parent / "testdata" / "expected"
 CASES = {
@@ -58,13 +66,31 @@ def test_a_seeded_run_matches_its_recording(
     assert status == (1 if " -- " in args else 0)
 
     run = tmp_path / "store" / "latest"
-    history = (run / "history.edn").read_bytes()
+    events = (run / "history.edn").read_bytes()
     text = f"{verdict_line(status, run)}\n\n{without_times_and_paths(capsys.readouterr().out)}"
     history_file, text_file = EXPECTED / f"{name}.edn.gz", EXPECTED / f"{name}.txt"
     if os.environ.get("UPDATE_EXPECTED"):
         text_file.write_text(text, "utf-8")
         # Compression differs between versions of zlib, so leave an unchanged history alone.
-        if not history_file.exists() or gzip.decompress(history_file.read_bytes()) != history:
-            history_file.write_bytes(gzip.compress(history, mtime=0))
-    assert history.splitlines() == gzip.decompress(history_file.read_bytes()).splitlines()
+        if not history_file.exists() or gzip.decompress(history_file.read_bytes()) != events:
+            history_file.write_bytes(gzip.compress(events, mtime=0))
+    assert events.splitlines() == gzip.decompress(history_file.read_bytes()).splitlines()
     assert text == text_file.read_text("utf-8")
+
+
+def test_diagnostics_match_their_recording() -> None:
+    sections = [f"[{finding.code}]\n{render(finding, record)}" for finding, record in examples()]
+    stale_read = WROTE_1 + one_by_one("1 write 2", "2 read 1")
+    for workload, ops in ("lin-kv", history(stale_read)), ("txn-list-append", history(SKEW)):
+        for name, data in check_history(workload, ops).files.items():
+            text = file_text(data, record_of(ops, has_clients=True))
+            if name.endswith(".svg"):
+                labels = ElementTree.fromstring(text).findall("{*}text")
+                text = "\n".join(label.text or "" for label in labels)
+            sections.append(f"[{name}]\n{text.strip()}")
+    text = "\n\n".join(dict.fromkeys(sections)) + "\n"
+    text = text.replace(shlex.quote(str(ROOT / "node.py")), "ROOT/node.py")
+    text = text.replace(f"PYTHONPATH={shlex.quote(str(ROOT))}", "PYTHONPATH=ROOT")
+    if os.environ.get("UPDATE_EXPECTED"):
+        (EXPECTED / "diagnostics.txt").write_text(text, "utf-8")
+    assert text == (EXPECTED / "diagnostics.txt").read_text("utf-8")

@@ -29,11 +29,12 @@ from workbench.cli import command_line
 from workbench.cli.arguments import CRASH_STATUS, Parser, count, number
 from workbench.clock import Interrupted, interruptible, seeded_rng
 from workbench.explain.failures import failures_in_logs
-from workbench.explain.witness import sentence
 from workbench.model.history import clients, outcome
 from workbench.model.options import Options
 from workbench.model.record import Record
 from workbench.report.console import RED, Console
+from workbench.report.diagnostics import render
+from workbench.report.summary import describe_failure
 from workbench.run.runner import run_test
 from workbench.search import workers
 from workbench.search.failure import failure_of
@@ -136,13 +137,13 @@ def simulate(options: Options) -> Outcome:
     types = [op.type for op in clients(run.history)]
     kind = why = ""
     if failure := failure_of(run):
-        kind, why = failure.kind, sentence(run)
-    elif run.metadata.crash:
-        kind, why = "aborted", run.metadata.crash
+        kind, why = failure.kind, describe_failure(run)
+    elif run.metadata.abort:
+        kind, why = "aborted", render(run.metadata.abort, run)
     elif verdict.valid is None and "ok" in types:
-        kind, why = "unknown verdict", "\n".join(verdict.why[:1])
+        kind, why = "unknown verdict", describe_failure(run)
     elif complaints:
-        kind, why = "traceback", f"a traceback: {complaints[0]}"
+        kind, why = "traceback", render(complaints[0], run)
     served = sum(outcome(op) in ("ok", "rejected") for op in clients(run.history))
     return Outcome(options.seed, types.count("invoke"), served, kind, why, coverage)
 

@@ -30,14 +30,7 @@ REAL_TIME = time.perf_counter  # before a simulation replaces it
 
 
 class Stop(BaseException):
-    """Ends the run. As a BaseException, no `except Exception` of a simulated node catches it.
-
-    `node_id` is the node that caused it.
-    """
-
-    def __init__(self, why: str = "", node_id: str = "") -> None:
-        super().__init__(why)
-        self.node_id = node_id
+    """Stops the run. It is a BaseException so that a simulated node does not catch it."""
 
 
 class Interrupted(Stop, KeyboardInterrupt):
@@ -174,8 +167,7 @@ class VirtualTime(asyncio.AbstractEventLoop):
             task = self.create_task(main)
             while not task.done():
                 if not self._calls:
-                    why = "the run stands still, because all wait for each other"
-                    self.call_exception_handler({"exception": Deadlock(why)})  # lets tasks end
+                    self.call_exception_handler({"exception": Deadlock()})  # cancels the tasks
                 self.now, _, call = heappop(self._calls)
                 if not call.is_cancelled:
                     try:

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from test_workbench.support.findings import find, matches
 from workbench.checkers.linearizable import check, first_values
 from workbench.checkers.register import Assumptions, Register, Rule, analyse
 from workbench.model.edn import Keyword, dumps
@@ -210,78 +211,17 @@ def test_each_completion_says_something(valid: bool, lines: list[str]) -> None:
     assert analyse(history(*lines)).valid is valid
 
 
-@pytest.mark.parametrize(
-    ("lines", "why"),
-    [
-        (
-            [*WROTE_1, "1 invoke read nil", "1 fail read nil 20"],
-            "process 1's read found nothing, but the register held 1: written by process 0, at "
-            "event 0; the read was at 0.002 s (event 2)",
-        ),
-        (
-            [*WROTE_1, "1 invoke cas 1,3", "1 fail cas 1,3 22"],
-            "process 1's cas 1 to 3 failed, but the register held 1",
-        ),
-        (
-            [*WROTE_1, "1 invoke cas 2,4", "1 ok cas 2,4"],
-            "process 1's cas 2 to 4 succeeded, but the register held 1",
-        ),
-        (
-            ["0 invoke read nil", "0 ok read 1"],
-            "process 0's read found 1, but the register was absent: nothing was written before",
-        ),
-        (
-            [
-                "1 invoke write 1",
-                "2 invoke write 2",
-                "1 ok write 1",
-                "2 ok write 2",
-                "0 invoke read nil",
-                "0 ok read 9",
-            ],
-            "the register held 1: written by process 1, at event 0, or held 2: written by "
-            "process 2, at 0.001 s (event 1); the read",
-        ),
-        (
-            [f"{n} {type} write {n}" for type in ("invoke", "ok") for n in (1, 2, 3)]
-            + ["0 invoke read nil", "0 ok read 9"],
-            "process 0's read found 9, but the register held 1, 2 or 3; the read was at",
-        ),
-        (
-            [
-                *(f"{n} {type} write {n}" for n in (3, 4, 5) for type in ("invoke", "info")),
-                *WROTE_1,
-                "1 invoke read nil",
-                "1 ok read 9",
-            ],
-            "held 1: written by process 0, at 0.006 s (event 6), or another "
-            "value, since 3 writes had "
-            "an unknown outcome; the read",
-        ),
-        (
-            [
-                *WROTE_1,
-                "0 invoke write 2",
-                "1 invoke read nil",
-                "1 ok read 2",
-                "2 invoke read nil",
-                "2 ok read 1",
-                "0 ok write 2",
-            ],
-            "process 2's read found 1, but the register held 2: written by process 0, at 0.002 s "
-            "(event 2), and found by process 1, at 0.003 s (event 3); the read",
-        ),
-        (
-            [*WROTE_1, "1 invoke write 6", "1 fail write 6 13", "2 invoke read nil", "2 ok read 6"],
-            "; process 1's write 6, at 0.002 s (event 2), had failed: if it may have happened, it "
-            "must end as :info, as it does after error 13",
-        ),
-    ],
-)
-def test_a_contradiction_is_told_with_the_values_held_and_their_writers(
-    lines: list[str], why: str
-) -> None:
-    assert why in analyse(history(*lines)).why
+def test_read_is_called_stale_only_if_its_value_was_definitely_replaced() -> None:
+    read_1 = ["2 invoke read nil", "2 ok read 1"]
+    wrote_2 = ["1 invoke write 2", "1 ok write 2"]
+    assert matches(analyse(history(*WROTE_1, *wrote_2, *read_1)).finding, "stale-read")
+    never_written = history(*wrote_2, *read_1)
+    written_later = history(*wrote_2, *read_1, *WROTE_1)
+    # The writes are concurrent, and only another read shows that 2 came last.
+    read_2 = ["3 invoke read nil", "3 ok read 2"]
+    concurrent = history(WROTE_1[0], *wrote_2, WROTE_1[1], *read_2, *read_1)
+    for ops in never_written, written_later, concurrent:
+        assert matches(analyse(ops).finding, "non-linearizable")
 
 
 @pytest.mark.parametrize(
@@ -291,11 +231,9 @@ def test_a_contradiction_is_told_with_the_values_held_and_their_writers(
         ["1 invoke cas 5,6", "1 fail cas 5,6 22"],
     ],
 )
-def test_a_failed_write_is_not_blamed_if_the_value_may_come_from_elsewhere(
-    lines: list[str],
-) -> None:
-    why = analyse(history(*WROTE_1, *lines, "2 invoke read nil", "2 ok read 6")).why
-    assert "found 6" in why and "had failed" not in why
+def test_failed_write_is_not_blamed_unless_it_is_the_only_source(lines: list[str]) -> None:
+    finding = analyse(history(*WROTE_1, *lines, "2 invoke read nil", "2 ok read 6")).finding
+    assert finding and finding.values[0] == 6 and finding.details.get("failed_write") is None
 
 
 @pytest.mark.parametrize(
@@ -303,18 +241,18 @@ def test_a_failed_write_is_not_blamed_if_the_value_may_come_from_elsewhere(
 )
 def test_errors_and_reads_of_nil_that_knossos_ignores_only_warn(ignored: list[str]) -> None:
     verdict = check(history(*WROTE_1, *ignored))
-    assert (verdict.valid, verdict.why) == (True, [])
-    assert verdict.warnings[0].endswith("checker ignores errors 20 and 22, and reads of nil")
+    assert (verdict.valid, verdict.reasons) == (True, [])
+    assert verdict.warnings[0].details["knossos_accepts"]
     verdict = check(history(*WROTE_1, *ignored, "2 invoke read nil", "2 ok read 5"))
     assert (verdict.valid, verdict.warnings) == (False, [])
-    assert verdict.why[0].startswith("process 2's read found 5, but")
+    find(verdict.reasons, "non-linearizable", values=[5, 1], needs_error_20=False)
 
 
 @pytest.mark.parametrize("f", ["read nil", "cas 1,2"])
 def test_error_20_after_a_write_is_invalid_unless_lenient(f: str) -> None:
     ops = history(*WROTE_1, f"1 invoke {f}", f"1 fail {f} 20")
     verdict = check(ops)
-    assert verdict.valid is False and "--lenient" in verdict.why[0]
+    assert verdict.valid is False and verdict.reasons[0].details["needs_error_20"]
     verdict = check(ops, lenient=True)
     assert verdict.valid and verdict.warnings
 
@@ -338,7 +276,7 @@ def test_a_register_may_start_with_a_value() -> None:
     read_0 = history("0 invoke read nil", "0 ok read 0")
     assert analyse(read_0, assumptions=Assumptions(0)).valid is True
     assert analyse(read_0, assumptions=Assumptions(False)).valid is False
-    assert "held 1: its initial value" in analyse(read_0, assumptions=Assumptions(1)).why
+    assert analyse(read_0, assumptions=Assumptions(1)).valid is False
 
 
 def test_first_values_are_those_that_no_write_can_have_brought() -> None:
@@ -370,7 +308,7 @@ def test_errors_are_known_by_name_and_by_code(error: object, valid: bool) -> Non
     assert analyse([*ops, Op(1, "fail", "read", None, 3, 3, error)]).valid is valid
 
 
-def test_keys_are_judged_one_by_one_and_invalid_ones_are_drawn() -> None:
+def test_keys_are_checked_independently_and_invalid_ones_are_drawn() -> None:
     good = history(*WROTE_1, "1 invoke read nil", "1 ok read 1")
     bad = history(*WROTE_1, "1 invoke read nil", "1 ok read 3")
     ops = [
@@ -379,9 +317,10 @@ def test_keys_are_judged_one_by_one_and_invalid_ones_are_drawn() -> None:
     ]
     verdict = check(ops)
     assert verdict.results[Keyword("failures")] == [1]
-    assert verdict.why[0].startswith("process 11's read found 3, but key 1 held 1: written by")
+    find(verdict.reasons, "non-linearizable", keys=[1], values=[3, 1], operations=[6, 4])
     assert list(verdict.files) == ["independent/1/linear.svg"]
-    assert "After write 1: read found 3" in verdict.files["independent/1/linear.svg"]
+    (path,) = verdict.files["independent/1/linear.svg"].final_paths
+    assert [(str(step.operation), step.after) for step in path] == [("write 1", 1), ("read 3", 1)]
 
 
 @pytest.mark.parametrize(("count", "budget"), [(100, 10), (2000, 20_000)])
@@ -391,7 +330,7 @@ def test_a_search_beyond_its_budget_is_unknown(count: int, budget: int) -> None:
     late = [Op(0, "invoke", "read", None, 0, 2 * count), Op(0, "ok", "read", -1, 0, 2 * count + 1)]
     verdict = check([*begun, *ended, *late], budget)
     assert verdict.valid is None
-    assert f"budget of {budget:,} configurations" in verdict.why[0]
+    find(verdict.reasons, "inconclusive", case="over-budget", budget=budget)
 
 
 def test_an_operation_of_another_workload_is_no_register() -> None:

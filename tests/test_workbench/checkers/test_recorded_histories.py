@@ -11,10 +11,13 @@ from typing import Any
 
 import pytest
 
+from test_workbench.support.diagnostics import record_of
+from test_workbench.support.findings import RENDERING_FAILED
 from workbench.model.edn import dumps
 from workbench.model.history import Op, clients, paired
 from workbench.model.options import Settings
 from workbench.model.verdict import Results, get
+from workbench.report.diagnostics import rendered
 from workbench.store.history import histories
 from workbench.workloads import check_history
 
@@ -78,6 +81,11 @@ COLUMNS: dict[str, Callable[[Results], str]] = {
 }
 
 
+def assert_renders(results: Results, ops: list[Op]) -> None:
+    record = record_of(ops)
+    assert RENDERING_FAILED not in dumps(rendered(results, record))
+
+
 def _is_spared(row: dict[str, str], ops: list[Op]) -> bool:
     """Tells whether a history is judged here although the real checker crashes on it.
 
@@ -104,6 +112,7 @@ def test_lin_kv_verdicts_are_those_of_knossos(lenient: bool, column: str) -> Non
             verdict = check_history("lin-kv", ops, Settings(lenient=lenient))
             expected = None if _is_unjudged("lin-kv", ops) else row[column] == "true"
             assert verdict.valid is expected, row
+            assert_renders(verdict.results, ops)
             if lenient:
                 assert words(get(verdict.results, "failures")) == words(
                     map(int, row["failures"].split())
@@ -118,8 +127,8 @@ def test_verdicts_are_those_of_the_real_checkers(workload: str) -> None:
             settings = Settings(consistency_models=(row["model"],)) if row["model"] else None
             ops = recorded[int(row["line"]) - 1]
             verdict = check_history(workload, ops, settings)
-            assert bool(verdict.why) is (verdict.valid is not True), row
-            dumps(verdict.results)
+            assert bool(verdict.reasons) is (verdict.valid is not True), row
+            assert_renders(verdict.results, ops)
             if row["error"]:  # the real checker crashed
                 assert verdict.valid is None or _is_spared(row, ops), row
             else:

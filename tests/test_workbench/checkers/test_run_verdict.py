@@ -6,12 +6,14 @@ from pathlib import Path
 
 import pytest
 
+from test_workbench.support.findings import codes
 from test_workbench.support.simulated import ECHO, findings, problems, simulate
 from workbench import workloads
 from workbench.cli.check import judge_path
 from workbench.model import edn
 from workbench.model.edn import Keyword
 from workbench.model.history import Op
+from workbench.report.summary import results_map
 from workbench.workloads import check_history, check_run
 
 DEAF = """
@@ -91,8 +93,8 @@ def test_without_an_ok_operation_a_history_is_unknown(tmp_path: Path) -> None:
     path = tmp_path / "history.txt"
     path.write_text("0 :invoke :write 1\n0 :fail :write 1 :no-table\n" * 3)
     (judgement,) = judge_path(path)
-    why = "No operation was ok, so nothing was judged: 3 of 3 ended with :no-table"
-    assert judgement.verdict.valid is None and judgement.verdict.why == [why]
+    assert judgement.verdict.valid is None
+    assert codes(judgement.verdict.reasons) == ["no-ok-operations"]
 
 
 def test_an_echo_is_compared_with_the_payload_in_the_reply() -> None:
@@ -127,10 +129,10 @@ for type in (*FIELDS, "topology", "broadcast", "read", "add", "write", "cas", "c
 
 
 @pytest.mark.parametrize("workload", workloads.WORKLOADS)
-def test_any_json_in_a_reply_is_judged_and_explained(
+def test_any_json_in_a_reply_can_be_checked(
     workload: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A value that the workload cannot use makes a malformed reply, and a sentence says why.
+    """A value that the workload cannot use is reported as a malformed reply.
 
     A new workload must add its requests to ANYTHING, each with the field of its reply.
     """
@@ -138,9 +140,9 @@ def test_any_json_in_a_reply_is_judged_and_explained(
     for start in range(0, 28, 7):
         program = f"START, READ = {start}, {read!r}\n{ANYTHING}"
         run = simulate(tmp_path, program, f"-w {workload} --time-limit 3 --rate 60")
-        edn.dumps(check_run(run).results)
-        explanation = "\n".join(findings(run))
+        explanation = findings(run)
+        edn.loads(edn.dumps(results_map(run, explanation)))
         assert not problems(run)
         takes_all = workload in ("echo", "unique-ids", "lin-kv")
-        assert takes_all or "n0 sent a malformed reply to " in explanation
+        assert takes_all or "malformed-reply" in codes(explanation)
         assert not capsys.readouterr().err

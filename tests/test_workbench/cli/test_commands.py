@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from test_workbench.support.findings import codes, find, matches, saved_findings
 from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable, started
 from workbench import explain
 from workbench.checkers.stats import stats
@@ -27,6 +28,7 @@ from workbench.clock import MILLISECOND, SECOND
 from workbench.explain.failures import failures_in_logs
 from workbench.model import edn
 from workbench.model.edn import Keyword
+from workbench.model.finding import Finding
 from workbench.model.history import Op
 from workbench.model.record import Record
 from workbench.report import html
@@ -86,11 +88,12 @@ def test_a_good_run_has_status_0_and_leaves_its_files(folder: Path) -> None:
     assert judgement.verdict.valid is True
 
 
-def test_a_bad_run_has_status_1_and_says_why_once(folder: Path) -> None:
+def test_invalid_run_exits_with_1_and_prints_the_reason_once(folder: Path) -> None:
     words = ["--node-count", "2", "--time-limit", "20", "--", "--unreplicated"]
     status, out, _ = maelstrom(folder, *SHORT, *words)
     assert status == 1 and out.endswith(BAD)
-    assert len(re.findall(r"process \d+'s read .* but key", out)) == 1
+    (reason,) = (finding for finding in saved_findings(folder) if finding.operations)
+    assert reason.code == "stale-read" and out.count("Stale read") == 1
     assert " :valid?" not in out and "\t:invoke\t" not in out
 
 
@@ -131,14 +134,24 @@ def test_a_test_of_given_operations_is_valid_if_a_right_node_serves_none(
 
 
 @pytest.mark.parametrize("is_strict", [False, True])
-def test_what_maelstrom_lets_pass_is_a_warning_and_with_strict_a_failure(
+def test_warning_fails_the_run_only_with_strict(
     is_strict: bool, folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = runnable(folder / "careless.py", CARELESS)
     words = ["--bin", str(node), "-w", "unique-ids", *["--strict"] * is_strict]
     assert cli.main([*SHORT, *words]) == is_strict
-    start = "Broken rule: " if is_strict else "Warning: "
-    assert f"\n{start}n0 sent a malformed reply to generate: rem" in capsys.readouterr().out
+    found = saved_findings(folder)
+    find(found, "malformed-reply", fields=["at"], severity="reason" if is_strict else "warning")
+    assert ("strict-mode" in codes(found)) == is_strict
+    assert ("Warning: " in capsys.readouterr().out) != is_strict
+
+
+def test_strict_reports_a_checkers_warning_as_itself(folder: Path) -> None:
+    operations = "[0.1 0 :write [0 3]] [0.2 1 :read [0 nil]]"
+    argv = [*SHORT, "--node-count", "2", "--operations", operations, "--lenient", "--strict"]
+    status, out, _ = maelstrom(folder, *argv, "--", "--unreplicated")
+    assert status == 1 and "violation" not in out
+    assert codes(saved_findings(folder)) == ["stale-read", "strict-mode"]
 
 
 @pytest.mark.parametrize("is_lenient", [False, True])
@@ -153,7 +166,8 @@ def test_a_lost_write_is_invalid_and_with_lenient_a_visible_warning(
         assert (status, badge) == (0, ["valid, with 1 safety warning"])
         assert out.splitlines()[-2] == "Valid, but with 1 safety warning: see above."
     else:
-        assert (status, badge, out.count("--lenient gives its verdict")) == (1, ["invalid"], 1)
+        assert (status, badge) == (1, ["invalid"])
+        find(saved_findings(folder), "stale-read", needs_error_20=True)
     assert maelstrom(folder, "check", "store/latest")[0] == status
     assert maelstrom(folder, "check", "store/latest/history.edn", "--lenient")[0] == 0
 
@@ -203,14 +217,13 @@ def test_a_series_ends_with_the_first_test_that_is_not_valid(
     out = capsys.readouterr().out
     assert "raft.py with 1 node, --seed 1\n" in out and "raft.py with 1 node, --seed 2\n" in out
     assert cli.main([*SHORT, "--test-count", "2", "--availability", "total"]) == 1
-    out = capsys.readouterr().out
-    assert out.count("too few for --availability: ") == 1
-    assert re.search(r"--availability: \d+ of \d+ got the error ", out)
+    assert capsys.readouterr().out.count("--seed") == 1
+    assert find(saved_findings(Path()), "low-availability").details["outcomes"]
 
 
-def test_a_run_without_operations_says_so(capsys: pytest.CaptureFixture[str]) -> None:
+def test_rate_0_is_noted(folder: Path) -> None:
     assert cli.main([*SHORT, "--rate", "0"]) == 2
-    assert "The clients sent nothing, because of --rate 0.\n" in capsys.readouterr().out
+    find(saved_findings(folder), "zero-rate")
 
 
 # The end of a run by a signal
@@ -234,9 +247,9 @@ def test_ctrl_c_ends_a_series_and_judges_the_recorded_part(
 ) -> None:
     process = started(folder, *LONG, "--test-count", "3")
     process.send_signal(number)
-    rest, _ = process.communicate()
+    process.communicate()
     assert process.returncode == 2
-    assert re.search(rf"The run was cut short by {number.name} after .* what was recorded\.", rest)
+    find(saved_findings(folder), "interrupted", case="running", by=number.name)
     assert len([*(folder / "store" / "lin-kv").iterdir()]) == 2  # one run, and the link to it
 
 
@@ -255,7 +268,7 @@ def test_a_run_cut_short_is_at_best_unknown(
     run = Record(command_line.parse([*SHORT[1:], *words]), folder)
     Runner(run).run()
     assert check_run(run).valid is whole
-    run.metadata.interruption = "cut short by SIGINT"
+    run.metadata.interruption = Finding("interrupted")
     assert check_run(run).valid is cut
 
 
@@ -351,7 +364,8 @@ def test_wrong_words_are_no_verdict(words: str, why: str, folder: Path) -> None:
 def test_a_binary_that_cannot_run_is_no_verdict(folder: Path) -> None:
     node = runnable(folder / "node", "#!/no/such/interpreter\n")
     status, out, stderr = maelstrom(folder, *LONG, "--bin", str(node))
-    assert (status, stderr) == (255, []) and f"The test was aborted: cannot run {node}" in out
+    assert (status, stderr) == (255, []) and out.splitlines()[-1].endswith(str(node))
+    find(saved_findings(folder), "cannot-start", case="no-interpreter", program=str(node))
 
 
 # The folder of a run
@@ -388,19 +402,19 @@ def test_the_latest_run_is_found_where_no_link_can_be_made(
     assert store.find(Path("store/lin-kv/latest/history.edn")).parent.parent.name == "lin-kv"
     assert report.main([]) == 0 and (run / html.FILE_NAME).exists()
     assert check.main(["store/latest"]) == 2
-    assert "No operation was ok" in capsys.readouterr().out
+    assert "\tunknown\t" in capsys.readouterr().out
 
 
-def test_failures_in_the_logs_are_pointed_out_once() -> None:
+def test_similar_errors_in_the_logs_are_reported_once() -> None:
     logs = store.make("echo") / "node-logs"
     (logs / "n0.log").write_text("0.1  I am well\n0.1  no Traceback\n")
     for name in ("n1", "n2"):
         text = f"0.1  Traceback (most recent call last):\n0.1    x\n0.1  KeyError: {name[1]}\n"
         (logs / f"{name}.log").write_bytes(b"0.1  \xff\n" + text.encode())
-    assert [*map(str, failures_in_logs(logs.parent))] == [
-        "n1, n2 reported 2 errors: KeyError: 1\n    see node-logs/n1.log, node-logs/n2.log"
-    ]
-    assert not [*failures_in_logs(logs.parent, "n1 ended by itself: KeyError: 1")]
+    (finding,) = failures_in_logs(logs.parent)
+    assert matches(finding, "node-error", nodes=["n1", "n2"], count=2, error="KeyError: 1")
+    abort = Finding("node-exited", details={"error": "KeyError: 1"})
+    assert not [*failures_in_logs(logs.parent, abort)]
 
 
 # The terminal

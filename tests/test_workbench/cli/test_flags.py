@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -93,7 +91,6 @@ WRONG = {
     "--nodes=a,c1": "argument --nodes: a node cannot be named 'c1': take names such as n1, but not",
     "-n seq-kv": "a node cannot be named 'seq-kv'",
     "--time 3": "arguments: --time 3; did you mean --time-limit?\n",  # no option can be shortened
-    "\u2013-rate 1": "\u2013-rate begins with a long dash, which is no hyphen: type --rate\n",
     "--bin nowhere": "--bin nowhere does not exist",
     "--bin /": "--bin / is a folder",
     f"--bin {ROOT}/tests/nodes": "is a folder; did you mean --bin ",
@@ -107,16 +104,6 @@ def test_a_wrong_option_is_refused(words: str, capsys: pytest.CaptureFixture[str
         parse(*words.split())
     assert caught.value.code == 255
     assert WRONG[words] in capsys.readouterr().err
-
-
-def test_a_file_system_without_programs_is_named(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(os, "access", lambda *_: False)
-    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=os.ST_NOEXEC))
-    with pytest.raises(SystemExit):
-        parse()
-    assert "because its file system is mounted noexec: copy it to" in capsys.readouterr().err
 
 
 def test_names_count_once() -> None:

@@ -1,11 +1,13 @@
-"""Sentences on a whole run, and the journal that they are taken from."""
+"""Findings about a whole run, and the journal that they are derived from."""
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
 
+from test_workbench.support.findings import codes, find, matches
 from test_workbench.support.simulated import ECHO, findings, simulate
 from test_workbench.support.terminal import ROOT
 from workbench.cli import command_line
@@ -18,15 +20,13 @@ from workbench.model.history import Op
 from workbench.model.journal import Envelope, Journal
 from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Pipes, Record, RequestTimeout
-from workbench.model.verdict import reason
+from workbench.model.verdict import reason, warning
 
 
-def test_a_kill_before_the_answer_is_told(tmp_path: Path) -> None:
+def test_kill_explains_a_timeout(tmp_path: Path) -> None:
     mute = '@node.on("echo")\ndef echo(msg): pass'
     words = "-w echo --time-limit 10 --rate 20 --concurrency 20 --nemesis kill --nemesis-interval 3"
-    (finding,) = (text for text in findings(simulate(tmp_path, mute, words)) if "killed" in text)
-    assert finding.startswith("n0 was killed at ")
-    assert ' s, before it had answered {"echo": ' in finding
+    find(findings(simulate(tmp_path, mute, words)), "node-unavailable", case="killed", nodes=["n0"])
 
 
 @pytest.mark.parametrize("lost", ["down", ""])
@@ -42,47 +42,46 @@ def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
     ]
     late = RequestTimeout(SECOND, 2, {"n0": Pipes()})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
-    metadata = Metadata(unanswered=[late], violation=Finding("a rule"))
+    metadata = Metadata(unanswered=[late], violation=Finding("invalid-json"))
     run = Record(given, tmp_path, [], Journal(sorted(sent, key=by_time)), metadata)
     assert not [*requests.unanswered(run)]
 
 
-def test_a_node_that_reads_nothing_is_told_with_the_time_of_its_last_read(tmp_path: Path) -> None:
+def test_unread_stdin_is_reported_with_the_time_of_the_last_read(tmp_path: Path) -> None:
     request = Envelope(0, "c9", "n0", 3 * SECOND, "cas", '{"msg_id": 5}', [3 * SECOND], 5)
     timeout = RequestTimeout(4 * SECOND, 0, {"n0": Pipes(deaf_since=2 * SECOND)})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
-    metadata = Metadata(unanswered=[timeout], interruption="cut short by SIGINT")
+    metadata = Metadata(unanswered=[timeout], interruption=Finding("interrupted"))
     (finding,) = requests.unanswered(Record(given, tmp_path, [], Journal([request]), metadata))
-    assert finding.text.endswith(" in time: n0 has read nothing from its stdin since 2.0 s")
+    assert matches(finding, "stdin-unread", chain=[{"node": "n0", "since": 2 * SECOND}])
 
 
 def by_time(message: Envelope) -> int:
     return message.sent_at
 
 
-@pytest.mark.parametrize(
-    ("code", "name"),
-    [(11, " (temporarily-unavailable)"), (99, ", which Maelstrom does not define")],
-)
-def test_if_no_operation_is_ok_the_error_and_the_wanted_reply_are_told(
-    code: int, name: str, tmp_path: Path
-) -> None:
-    error = {"type": "error", "code": code, "text": "busy"}
+def test_never_ok_has_the_error_and_the_expected_reply(tmp_path: Path) -> None:
+    error = {"type": "error", "code": 11, "text": "busy"}
     program = f"node.on('echo', lambda msg: node.reply(msg, {error}))"
-    text = "\n".join(findings(simulate(tmp_path, program, "-w echo --time-limit 1")))
-    assert "No echo operation was ok, so the test cannot be valid: " in text
-    assert f'the error {code}{name}, "busy".\nThe reply that is wanted: {{"type": "echo_ok"' in text
+    finding = find(findings(simulate(tmp_path, program, "-w echo --time-limit 1")), "never-ok")
+    assert finding.details["outcomes"] == [[5, "error", "11", '"busy"']]
+    assert json.loads(finding.details["expected"]).keys() == {"type", "echo", "in_reply_to"}
 
 
-def test_clients_that_wait_in_vain_miss_the_rate(tmp_path: Path) -> None:
+def test_node_that_does_nothing_with_a_reply_is_reported(tmp_path: Path) -> None:
+    program = "node.on('echo', lambda msg: node.rpc('lin-tso', {'type': 'ts'}, lambda reply: None))"
+    run = simulate(tmp_path, program, "-w echo --time-limit 1")
+    find(findings(run), "stalled-handler", nodes=["n0"], peer="lin-tso")
+
+
+def test_timeouts_make_clients_miss_the_rate(tmp_path: Path) -> None:
     mute = "node.on('echo', lambda msg: None)"
-    texts = findings(simulate(tmp_path, mute, "-w echo --rate 20 --time-limit 0.5"))
-    assert texts[-1].startswith("The clients could not keep the rate: ")
-    assert texts[-1].endswith("; 1 timed out.")
+    run = simulate(tmp_path, mute, "-w echo --rate 20 --time-limit 0.5")
+    assert matches(findings(run)[-1], "missed-rate", timeouts=1)
 
 
-def test_the_commonest_errors_are_told_if_they_are_many(tmp_path: Path) -> None:
-    """Also if some operations of each kind were ok. What the data explain does not count."""
+def test_frequent_errors_are_noted(tmp_path: Path) -> None:
+    """Even if each kind of operation succeeds sometimes. Error 20 is not counted."""
     program = """
 @node.on("read")
 def read(msg):
@@ -92,12 +91,12 @@ def read(msg):
 
 node.on("write", lambda msg: node.reply(msg, {"type": "write_ok"}))
 node.on("cas", lambda msg: node.reply(msg, {"type": "cas_ok"}))"""
-    texts = findings(simulate(tmp_path, program, "-w lin-kv --time-limit 5 --rate 50"))
-    (text,) = (text for text in texts if "got no good reply" in text)
-    assert ' got the error 23, which Maelstrom does not define, "no".\nAfter such a code' in text
+    run = simulate(tmp_path, program, "-w lin-kv --time-limit 5 --rate 50")
+    details = find(findings(run), "many-failures").details
+    assert details["outcomes"] == [[details["failures"], "error", "23", '"no"']]
 
 
-def test_a_node_may_ask_itself_what_a_client_asks(tmp_path: Path) -> None:
+def test_reply_to_a_nodes_own_request_is_not_misaddressed(tmp_path: Path) -> None:
     """Its own reply is not the client's, though both have the same type and in_reply_to."""
     program = """
 @node.on("echo")
@@ -106,28 +105,28 @@ def echo(msg):
         node.reply(msg, {"type": "echo_ok"})
     else:
         node.send("n0", {"type": "echo", "msg_id": msg["body"]["msg_id"]})"""
-    texts = findings(simulate(tmp_path, program, "-w echo --time-limit 2"))
-    assert texts and not any("sent itself" in text for text in texts)
+    found = codes(findings(simulate(tmp_path, program, "-w echo --time-limit 2")))
+    assert found and "misaddressed-reply" not in found
 
 
-def test_what_matters_most_is_told_first(tmp_path: Path) -> None:
-    """A bad reply, too few replies, an anomaly, and only then what the model allows."""
+def test_findings_are_sorted_by_severity(tmp_path: Path) -> None:
     (tmp_path / "node-logs").mkdir()
     ops = [Op(client, "invoke", "read", None, client, client) for client in range(2)]
     ops += [Op(0, "ok", "read", None, 2, 2), Op(1, "fail", "read", None, 3, 3, NET_TIMEOUT)]
-    judged = [Finding("It is allowed.", "", "warning", operations=(2,)), reason("It is a cycle.")]
-    live = {
-        "late": Finding("It was paused.", severity="note", topic="late"),
-        "reply": Finding("It is a bad reply.", severity="warning", topic="reply"),
-    }
+    checked = [warning("internal", ops[2]), reason("dependency-cycle")]
+    live = [Finding("late-reply-after-pause", "note"), Finding("malformed-reply", "warning")]
     few = keyed({"valid?": False, "ok-fraction": 0.5})
     results = keyed({"valid?": False, "availability": few})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
-    metadata = Metadata(live_findings=live, checker_findings=judged, clients=["c1", "c2"] * 2)
+    metadata = Metadata(live_findings=live, checker_findings=checked, clients=["c1", "c2"] * 2)
     explanation = explain(Record(given, tmp_path, ops, metadata=metadata, results=results))
-    texts = [finding.text for finding in explanation]
-    assert texts[0] == "It is a bad reply." and texts[1].startswith("Only 50.0% of the operations")
-    assert texts[2:5] == ["It is a cycle.", "It is allowed.", "It was paused."]
+    assert codes(explanation)[:5] == [
+        "malformed-reply",
+        "low-availability",
+        "dependency-cycle",
+        "internal",
+        "late-reply-after-pause",
+    ]
 
 
 @pytest.mark.parametrize(("a_second", "severity"), [(1_000, ""), (8_000, "cause")])
@@ -145,7 +144,7 @@ def test_a_flood_of_messages_is_the_cause_if_requests_time_out(
 
 
 @pytest.mark.parametrize(("a_second", "is_endless"), [(50, False), (500, True)])
-def test_messages_that_go_round_for_ever_are_told(
+def test_endlessly_repeated_message_is_a_storm(
     a_second: int, is_endless: bool, tmp_path: Path
 ) -> None:
     """A timer's equal messages are fewer."""
@@ -160,8 +159,7 @@ def test_messages_that_go_round_for_ever_are_told(
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
     storms = [*notes.storm(Record(given, tmp_path, [], Journal(sent), results=results))]
     assert bool(storms) is is_endless
-    part = "1,000 messages an operation, this one most often: n0 sent it to n1 5,000 times: {"
-    assert not storms or part in storms[0].text
+    assert not storms or matches(storms[0], "message-storm", nodes=["n0", "n1"], times=5000)
 
 
 def test_a_long_run_keeps_its_first_and_last_messages(
@@ -194,25 +192,24 @@ def test_who_reads_a_record_while_the_test_runs_sees_what_is_new(tmp_path: Path)
         assert len(record.messages) == len(record.calls) == id + 1
 
 
-def test_a_cas_from_a_string_where_there_is_a_number_is_told(tmp_path: Path) -> None:
+def test_cas_from_a_string_on_a_number_is_reported(tmp_path: Path) -> None:
     program = f"""{ECHO}
 def ask(**body): node.rpc("seq-kv", dict(body, key=1), print)
 node.on_init(lambda: node.after(0.1, lambda: ask(type="write", value=3)))
 node.on_init(lambda: node.after(0.2, lambda: ask(type="cas", to=4, **{{"from": "3"}})))"""
-    texts = findings(simulate(tmp_path, program, "-w echo --node-count 1 --time-limit 1"))
-    assert any('n0 sent seq-kv a cas from "3", but the value is 3: ' in text for text in texts)
+    run = simulate(tmp_path, program, "-w echo --node-count 1 --time-limit 1")
+    find(findings(run), "cas-type-mismatch", service="seq-kv", expected='"3"', actual="3")
 
 
-def test_a_request_that_another_node_does_not_know_is_told(tmp_path: Path) -> None:
+def test_request_that_a_peer_does_not_support_is_noted(tmp_path: Path) -> None:
     program = f"""{ECHO}
 node.on_init(lambda: node.after(0.1, lambda: node.brpc({{"type": "vote"}}, print)))"""
-    texts = findings(simulate(tmp_path, program, "-w echo --node-count 2 --time-limit 1"))
-    assert any("answered vote, which came from n" in text for text in texts)
+    run = simulate(tmp_path, program, "-w echo --node-count 2 --time-limit 1")
+    find(findings(run), "unsupported-request", case="node", type="vote", count=2)
 
 
-def test_it_is_told_if_the_operations_of_a_kind_get_no_reply(tmp_path: Path) -> None:
+def test_never_ok_is_detected_while_the_test_runs(tmp_path: Path) -> None:
     program = "node.on('add', lambda msg: None)\n"
     program += "node.on('read', lambda msg: node.reply(msg, {'type': 'read_ok', 'value': 0}))"
     run = simulate(tmp_path, program, "-w g-counter --time-limit 30")
-    assert "No add operation was ok" in reasons.never_ok_so_far(run)
-    assert 'The reply that is wanted: {"type": "add_ok", ' in reasons.never_ok_so_far(run)
+    find(reasons.never_ok_so_far(run), "never-ok", type="add")

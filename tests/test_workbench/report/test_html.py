@@ -9,24 +9,28 @@ from pathlib import Path
 
 import pytest
 
+from test_workbench.support.findings import RENDERING_FAILED, find
 from test_workbench.support.simulated import ECHO, findings, simulate
 from test_workbench.support.terminal import ROOT
 from workbench.cli import report as report_command
+from workbench.explain import explain
 from workbench.model import edn
 from workbench.model.edn import Keyword
+from workbench.model.finding import Finding
 from workbench.model.history import Op
 from workbench.model.journal import Envelope
+from workbench.model.record import Record
 from workbench.model.verdict import Verdict, reason, warning
 from workbench.report import html
+from workbench.report.diagnostics import render, rendered
 from workbench.report.html.diagram import diagram
+from workbench.report.summary import results_map
 from workbench.store.history import to_edn
-from workbench.store.record import METADATA_FILE, write_run
-from workbench.workloads import check_run
+from workbench.store.record import METADATA_FILE, read_run, write_results, write_run
 
 SECOND = 1_000_000_000
 MILLISECOND = SECOND // 1000
 HOSTILE = "</title></style><script>alert(1)</script><img src=x onerror='alert(2)'>\"&"
-LOST = "Element 1 is lost: its broadcast was acknowledged at 2.010 s (index 5)"
 HEADINGS = [
     "What happened",
     "Messages from 0.000 s to 4.000 s",
@@ -74,11 +78,19 @@ def run(folder: Path, events: Iterable[Op], verdict: Verdict | None = None) -> P
     if verdict:
         results = {
             Keyword("findings"): [finding.to_edn() for finding in verdict.findings],
-            Keyword("workload"): verdict.results,
+            Keyword("workload"): rendered(verdict.results, read_run(folder)),
             Keyword("valid?"): verdict.valid,
         }
         (folder / "results.edn").write_text(edn.pretty(results))
     return folder
+
+
+def save(record: Record) -> list[Finding]:
+    """Checks a run and writes its files. Returns its findings."""
+    found = findings(record)
+    write_run(record)
+    write_results(record, results_map(record, found))
+    return found
 
 
 def add_messages(folder: Path, type: str = "gossip") -> None:
@@ -152,20 +164,24 @@ def test_only_the_folder_of_a_run_gets_a_page(tmp_path: Path) -> None:
     assert not [*tmp_path.iterdir()]
 
 
-def test_the_reasons_are_told_and_their_events_marked(tmp_path: Path) -> None:
+def test_findings_are_shown_and_their_events_marked(tmp_path: Path) -> None:
     events = operations(40)
-    findings = [reason(LOST, events[5]), warning("A read is late")]
-    run(tmp_path, events, Verdict.of(False, {}, findings))
+    found = [
+        reason("duplicate-id", events[5], events[7], values=[1]),
+        warning("always-nil"),
+    ]
+    run(tmp_path, events, Verdict.of(False, {}, found))
     add_messages(tmp_path)
     html.write(tmp_path)
     report = Page(tmp_path)
-    assert LOST in report.text and "Warning: A read is late" in report.text
+    assert all(render(finding, read_run(tmp_path)) in report.text for finding in found)
+    assert "Warning: " in report.text and RENDERING_FAILED not in report.text
     assert {"invalid", "named"} <= {*report.classes}
 
 
 def test_messages_are_those_around_the_first_reason(tmp_path: Path) -> None:
     events = operations(200)
-    run(tmp_path, events, Verdict.of(False, {}, [reason("Lost", events[200])]))
+    run(tmp_path, events, Verdict.of(False, {}, [reason("future-read", events[200], values=[1])]))
     lines = [
         {
             "id": n,
@@ -189,11 +205,10 @@ def test_a_failed_run_first_shows_the_messages_that_contradict_each_other(
     monkeypatch.delenv("MAELSTROM_REPORT")
     program = ROOT / "tests/nodes/broadcast.py"
     record = simulate(tmp_path, program, "-w broadcast --node-count 3 --time-limit 5 -- no-gossip")
-    check_run(record)
-    write_run(record)
+    save(record)
     html.write(record.folder)
     drawn = Page(record.folder)
-    assert drawn.headings[0] == "The messages that have most to do with the first reason"
+    assert drawn.headings[0] == "Messages related to the first anomaly"
     assert drawn.classes.count("marked") == 4  # a broadcast and a read, each with its reply
 
 
@@ -206,32 +221,41 @@ def test_a_text_to_several_nodes_has_one_label() -> None:
     assert (drawing.count('class="label"'), drawing.count('class="arrow"')) == (1, 3)
 
 
-def test_the_page_explains_a_stored_run_and_draws_the_messages_that_are_named(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The node sends its replies to itself. Without metadata.json only the reasons are told."""
+def test_stored_run_has_the_same_findings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node sends its replies to itself. Without metadata.json, results.edn has the findings."""
+    monkeypatch.delenv("MAELSTROM_REPORT")
     program = ECHO.replace('node.reply(msg, {"type"', 'node.send("n0", {"in_reply_to": 1, "type"')
     record = simulate(tmp_path, program, "-w echo --time-limit 1")
-    check_run(record)
-    monkeypatch.delenv("MAELSTROM_REPORT")
-    write_run(record)
-    html.write(record.folder)
-    report = Page(record.folder)
-    assert "n0 sent itself a reply; its" in report.text and "n0 to n0, sent at" in report.text
-    assert all(text in report.text for text in findings(record))
-    (record.folder / METADATA_FILE).unlink()
-    html.write(record.folder)
-    assert "n0 replied" not in Page(record.folder).text
+    found = save(record)
+    find(found, "misaddressed-reply", case="to-itself")
+    for _ in range(2):
+        assert explain(read_run(record.folder)) == found
+        html.write(record.folder)
+        text = Page(record.folder).text
+        assert all(render(finding, record) in text for finding in found)
+        assert "n0 to n0, sent at" in text
+        (record.folder / METADATA_FILE).unlink(missing_ok=True)
 
 
-def test_results_without_sentences_show_the_parts_that_are_not_valid(tmp_path: Path) -> None:
-    """The results of the real Maelstrom have no sentences."""
+def test_raft_finding_links_to_its_page(tmp_path: Path) -> None:
+    folder = tmp_path / "lin-kv" / "1"
+    folder.mkdir(parents=True)
+    finding = Finding("vote-once", nodes=["n0", "n1", "n2"], details={"term": 1})
+    run(folder, operations(1), Verdict.of(False, {}, [finding]))
+    assert "why/" not in html.write(folder).read_text()
+    (tmp_path / "why").mkdir()
+    (tmp_path / "why" / "vote-once.html").touch()
+    assert 'href="../../why/vote-once.html"' in html.write(folder).read_text()
+
+
+def test_results_without_findings_show_their_invalid_parts(tmp_path: Path) -> None:
+    """Maelstrom's own results have no findings."""
     run(tmp_path, operations(2))
     (tmp_path / "results.edn").write_text(
         "{:stats {:valid? true, :count 4}, :workload {:valid? false, :lost [17]}, :valid? false}"
     )
     html.write(tmp_path)
-    assert "workload: :lost [17]" in Page(tmp_path).text
+    assert "workload {:lost [17]}" in Page(tmp_path).text
 
 
 def test_every_text_of_a_file_is_only_text(tmp_path: Path) -> None:
@@ -243,7 +267,10 @@ def test_every_text_of_a_file_is_only_text(tmp_path: Path) -> None:
             Op("nemesis", "info", f"start-{name}", text, 5, 1),
             Op(0, "fail", name, text, SECOND, 2, text),
         ]
-        run(folder, events, Verdict.of(False, {}, [reason(text), warning(text)]))
+        found = [
+            make("echo-mismatch", events[2], values=[text, text]) for make in (reason, warning)
+        ]
+        run(folder, events, Verdict.of(False, {}, found))
         add_messages(folder, text)
         add_roles(folder, text)
         (folder / f"{name.replace('/', ' ')}.log").touch()

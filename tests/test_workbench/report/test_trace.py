@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -48,7 +49,7 @@ def journal(*sent: Message) -> list[Envelope]:
 
 
 def listing_lines(
-    folder: Path, command: str, sent: list[Message], events: Sequence[tuple[Any, ...]], why: str
+    folder: Path, command: str, sent: list[Message], events: Sequence[tuple[Any, ...]], why: Finding
 ) -> list[str]:
     """Returns the listing of a run, whose reason names its first and its last operation.
 
@@ -58,7 +59,7 @@ def listing_lines(
         Op(process, type, f, value, ms * MILLISECOND, index)
         for index, (process, type, f, value, ms) in enumerate(events)
     ]
-    reason = Finding(why, severity="reason", operations=(0, len(events) - 1))
+    reason = replace(why, operations=[0, len(events) - 1])
     clients = [f"c{op.process}" if isinstance(op.process, int) else "" for op in history]
     others = {name for message in sent for name in message[:2] if name[0] == "c"}
     metadata = Metadata(checker_findings=[reason], clients=[*clients, *others])
@@ -122,7 +123,8 @@ def test_of_a_long_run_the_lines_stay_that_say_most_of_the_failure(tmp_path: Pat
         (2, "invoke", "read", None, 400),
         (2, "ok", "read", [1, 2], 401),
     ]
-    assert listing_lines(tmp_path, "-w g-set", sent, events, "Element 7 is lost.") == [
+    why = Finding("lost-element", values=[7])
+    assert listing_lines(tmp_path, "-w g-set", sent, events, why) == [
         "        ... 15 more: add, merge",
         "▶  0.150  c1 → n0  add element=7",
         "   0.151  n0 → n1  merge elements=[7]",
@@ -174,7 +176,8 @@ def test_a_change_of_the_same_key_stays_near_the_contradiction(tmp_path: Path) -
         (3, "invoke", "read", [1, None], 97),
         (3, "ok", "read", [1, 3], 97),
     ]
-    assert listing_lines(tmp_path, "-w lin-kv", sent, events, "c3 read 3, but key 1 held 2") == [
+    why = Finding("non-linearizable", keys=[1], values=[3, 2])
+    assert listing_lines(tmp_path, "-w lin-kv", sent, events, why) == [
         "        ... 20 more: write, write_ok",
         "   0.038  c9 → n2      write key=0 value=3  → write_ok",
         "   0.040  c9 → n2      write key=0 value=0  → write_ok",
@@ -235,7 +238,8 @@ def test_a_copy_that_comes_after_the_answer_is_told(tmp_path: Path) -> None:
         (2, "invoke", "read", None, 20),
         (2, "ok", "read", [], 30),
     ]
-    assert listing_lines(tmp_path, "-w g-set", sent, events, "Element 77 is lost.") == [
+    why = Finding("lost-element", values=[77])
+    assert listing_lines(tmp_path, "-w g-set", sent, events, why) == [
         "▶  0.010  c1 → n1  add element=77",
         "          n1 → n2  copy all=[…,[40,77],…]  (arrives at 0.025, after n2 answered c2)",
         "▶  0.011  n1 → c1  add_ok",
@@ -266,7 +270,9 @@ def test_a_long_list_of_objects_is_counted() -> None:
 def test_the_lightest_lines_are_left_out() -> None:
     weights = {3: math.inf, 4: 0.2, 6: 0.3, 20: 0.01, 30: math.inf}
     lines = [
-        Line(number * MILLISECOND, number, ("n0",), f"beat {number}", weights.get(number, 0))
+        Line(
+            number * MILLISECOND, number, ("n0",), f"beat {number}", weights.get(number, 0), "beat"
+        )
         for number in range(40)
     ]
     assert abridged(lines) == [

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from test_workbench.support.findings import find, matches
 from test_workbench.support.simulated import ends, findings, problems, simulate
 from workbench.clock import SECOND
 from workbench.model.edn import Keyword
@@ -68,21 +68,21 @@ def test_only_after_a_definite_error_a_write_has_failed(code: int, tmp_path: Pat
 
 
 @pytest.mark.parametrize(
-    ("reply", "problem"),
+    ("reply", "fields"),
     [
-        ({"type": "hello"}, 'to write .* its type must be "write_ok", not "hello"'),
-        ({"type": "write_ok", "value": 1, "key": 0}, 'remove the fields "key", "value" from'),
-        ({"type": "write_ok", "msg_id": True}, "its msg_id must be an integer"),
-        ({"type": "read_ok"}, 'to read .* the field "value" is missing from the body'),
+        ({"type": "hello"}, {"type": "write", "case": "wrong-type", "expected_type": "write_ok"}),
+        ({"type": "write_ok", "value": 1, "key": 0}, {"fields": ["key", "value"]}),
+        ({"type": "write_ok", "msg_id": True}, {"case": "not-an-integer", "field": "msg_id"}),
+        ({"type": "read_ok", "Value": 1}, {"type": "read", "field": "value", "spelling": "Value"}),
     ],
 )
-def test_a_malformed_reply_makes_any_operation_unknown_and_strict_runs_invalid(
-    reply: dict[str, Any], problem: str, tmp_path: Path
+def test_malformed_reply_is_an_unknown_outcome_and_fails_a_strict_run(
+    reply: dict[str, Any], fields: dict[str, Any], tmp_path: Path
 ) -> None:
     run = replying(tmp_path, reply)
     assert not problems(run) and {op.type for op in ends(run)} == {"info"}
     assert {op.error for op in ends(run)} == {MALFORMED}
-    assert any(re.search(problem, text) for text in findings(run))
+    find(findings(run), "malformed-reply", **fields)
     assert replying(tmp_path, reply, "--strict").metadata.violation
 
 
@@ -92,17 +92,15 @@ def test_an_error_without_an_integer_for_its_code_is_indefinite(
 ) -> None:
     run = replying(tmp_path, {"type": "error", **code})
     assert outcomes(run) == UNKNOWN
-    text = findings(run)[0]
-    assert "code" in text and "an integer" in text
+    assert matches(findings(run)[0], "malformed-reply", case="error-code")
 
 
 @pytest.mark.parametrize("wrong", ["str(asked)", "float(asked)", "asked + 1", "None"])
-def test_a_reply_to_another_request_is_none(wrong: str, tmp_path: Path) -> None:
+def test_reply_with_the_wrong_id_is_ignored(wrong: str, tmp_path: Path) -> None:
     send = f'node.send(msg["src"], {{"type": "write_ok", "in_reply_to": {wrong}}})'
     run = answering(tmp_path, f'asked = msg["body"]["msg_id"]; {send}')
     assert outcomes(run) == UNKNOWN
-    text = findings(run)[0]
-    assert "a message whose in_reply_to is " in text
+    assert matches(findings(run)[0], "misaddressed-reply", case="wrong-id")
 
 
 def test_where_a_workload_catches_no_errors_even_a_definite_one_is_unknown(tmp_path: Path) -> None:
@@ -137,8 +135,7 @@ def test_a_client_leaves_the_network_after_an_unknown_outcome(tmp_path: Path) ->
     """A late reply to it breaks the protocol, once the thread has opened its next client."""
     run = simulate(tmp_path, LATE.format(5.5), "-w echo --time-limit 12")
     assert len({*requests(run, "echo")}) == 2
-    why = "n0 answered c2 after its time-out: the real Maelstrom ignores n0"
-    assert problems(run)[0].startswith(why)
+    find(problems(run), "late-reply", nodes=["n0"], client="c2", case="timeout")
 
 
 def test_a_client_of_lin_kv_is_used_again_and_skips_late_replies(tmp_path: Path) -> None:

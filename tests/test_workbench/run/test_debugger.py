@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from test_workbench.support.findings import matches
 from test_workbench.support.simulated import ends, problems, simulate
 from workbench.run import simulation, virtual_node
 
@@ -62,7 +63,7 @@ def test_a_breakpoint_shows_all_nodes_and_q_ends_the_run(
     assert re.search(r"'echo'\n.*\[(2, \d|\d, 2)\]\n", screen.getvalue(), re.DOTALL)
     assert "[7]\n" in screen.getvalue()
     assert not problems(run)
-    assert run.metadata.interruption.startswith("cut short by the user at a breakpoint after")
+    assert matches(run.metadata.interruption, "interrupted", by="the debugger")
     assert {op.type for op in ends(run)} == {"ok"}
 
 

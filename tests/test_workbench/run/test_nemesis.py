@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from test_workbench.support.findings import codes
 from test_workbench.support.simulated import ECHO, ends, findings, problems, simulate
 from test_workbench.support.terminal import ROOT
 from workbench.clock import SECOND
@@ -159,10 +160,10 @@ def test_a_node_that_waits_for_its_init_is_not_paused(
     assert not problems(run) and paused == [False, True]
 
 
-def test_a_late_answer_of_a_paused_node_is_no_fault(tmp_path: Path) -> None:
+def test_late_reply_of_a_paused_node_is_allowed(tmp_path: Path) -> None:
     words = "-w g-set --node-count 3 --time-limit 30 --rate 10 --nemesis pause"
     run = simulate(tmp_path, ROOT / "tests" / "nodes" / "g_set.py", words)
-    assert "was paused, and answered" in " ".join(findings(run)) and not problems(run)
+    assert "late-reply-after-pause" in codes(findings(run)) and not problems(run)
 
 
 def corruptions(run: Record) -> list[Op]:

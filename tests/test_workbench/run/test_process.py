@@ -10,18 +10,20 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from test_workbench.support.findings import codes, find, matches, saved_findings
 from test_workbench.support.simulated import findings, problems, simulate
 from test_workbench.support.terminal import ROOT, runnable, started
 from workbench.cli.command_line import parse
 from workbench.clock import SECOND
+from workbench.model.finding import Code, Finding
 from workbench.model.record import Pipes, Record
 from workbench.run import cluster, process
 from workbench.run.cluster import MAX_START_DELAY_SECONDS
 from workbench.run.runner import Runner
-from workbench.run.validation import describe_exit
 
 # Answers each request of a client.
 NODE = """#!{python}
@@ -63,13 +65,13 @@ def test_no_process_is_left_behind_however_the_bench_ends(number: int, tmp_path:
     bench.send_signal(number)
     assert select.select([reader], [], [], 60)[0], "a process still holds the pipe open"
     os.close(reader)
-    out, _ = bench.communicate()
+    bench.communicate()
     if number == signal.SIGKILL:
         assert bench.returncode == -signal.SIGKILL
     else:
         name = signal.Signals(number).name
-        assert bench.returncode == 2 and f"The run was cut short by {name} after" in out
-        assert (tmp_path / "store" / "latest" / "results.edn").exists()
+        assert bench.returncode == 2
+        find(saved_findings(tmp_path), "interrupted", case="running", by=name)
 
 
 def test_a_node_does_not_outlive_a_bench_that_dies_while_it_starts(tmp_path: Path) -> None:
@@ -109,46 +111,59 @@ def run(folder: Path, words: list[str], more: str = "") -> Record:
 
 
 @pytest.mark.parametrize(
-    ("serve", "crash"),
+    ("serve", "code", "fields"),
     [
         (
             "print('out of ideas', file=sys.stderr); sys.exit(3)",
-            "n0 ended by itself with exit status 3; its last lines on stderr:\n    out of ideas\n",
+            "node-exited",
+            {"status": 3, "case": "stderr", "output": "out of ideas"},
         ),
         (
-            "sys.exit('x' * 70_000 + '\\ny: bufio.Scanner: token too long')",
-            f"n0 ended by itself with exit status 1; its last lines on stderr:\n    {'x' * 200}…"
-            f"{'x' * 99}\n    y: bufio.Scanner: token too long\n",
+            "sys.exit('x' * 70_000 + '\\ny')",
+            "node-exited",
+            {"status": 1, "output": f"{'x' * 200}…{'x' * 99}\ny"},
         ),
         (
             "sys.exit('fatal error: x\\n\\n\\t/me/x.go:7 +0x1' + '\\ngoroutine 2' * 99)",
-            "n0 ended by itself with exit status 1; its last error on stderr:\n    fatal error: x\n"
-            "    at /me/x.go:7\n",
+            "node-exited",
+            {"error": "fatal error: x", "location": "/me/x.go:7"},
         ),
-        ("os.kill(os.getpid(), 15)", "n0 ended by itself with SIGTERM and no line on stderr"),
-        (
-            "while True: os.write(1, b'x' * 10_000)",
-            "n0 printed more than 100,000 bytes on stdout without a newline: end each message",
-        ),
+        ("os.kill(os.getpid(), 15)", "node-exited", {"signal": "SIGTERM", "case": "silent"}),
+        ("while True: os.write(1, b'x' * 10_000)", "line-too-long", {"limit": 100_000}),
     ],
 )
-def test_a_node_that_ends_or_never_ends_its_line_ends_the_run(
-    serve: str, crash: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_exit_or_endless_line_aborts_the_run(
+    serve: str, code: Code, fields: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(process, "MAX_LINE_BYTES", 100_000)
     record = run(tmp_path, node(tmp_path, serve=serve))
-    assert "\n".join([record.metadata.crash, *findings(record)]).startswith(crash)
+    assert findings(record) == [find(problems(record), code, nodes=["n0"], **fields)]
 
 
-def test_a_file_that_is_not_where_nodes_run_is_told(tmp_path: Path) -> None:
-    """Nodes run in the folder for temporary files, and a runtime may name the whole path."""
+def test_relative_path_that_nodes_cannot_resolve_is_detected(tmp_path: Path) -> None:
+    """Nodes run in the temporary directory, and a runtime may print the absolute path."""
+
+    def exited(stderr: str) -> Finding:
+        return process.exit_failure("n0", 1, [stderr], f"{tmp_path}/node.sh").finding
+
     (tmp_path / "lib").mkdir()
     (tmp_path / "lib" / "node.jar").touch()
-    for word in "lib/node.jar", f"{tempfile.gettempdir()}/lib/node.jar":
-        crash = describe_exit("n0", 1, [f"cannot open '{word}': main.go:7"], f"{tmp_path}/node.sh")
-        assert f"\n{tmp_path}/node.sh: lib/node.jar is in {tmp_path}, but nodes run in " in crash
+    for path in "lib/node.jar", f"{tempfile.gettempdir()}/lib/node.jar":
+        finding = exited(f"cannot open '{path}': main.go:7")
+        assert matches(finding, "node-exited", file="lib/node.jar", folder=str(tmp_path))
     (tmp_path / "main.go").touch()
-    assert "nodes run in" not in describe_exit("n0", 1, ["main.go:7: x.y"], f"{tmp_path}/node.sh")
+    assert "file" not in exited("main.go:7: x.y").details
+
+
+@pytest.mark.parametrize(
+    ("first_line", "case"), [("#!/bin/sh\r\n", "no-interpreter"), ("print(1)\n", "no-shebang")]
+)
+def test_program_that_cannot_be_executed_aborts_the_run(
+    first_line: str, case: str, tmp_path: Path
+) -> None:
+    argv = node(tmp_path)
+    (tmp_path / "node").write_bytes(first_line.encode())
+    find(problems(run(tmp_path, argv)), "cannot-start", case=case, output=first_line)
 
 
 def test_a_closed_stdout_of_the_bench_ends_the_run(tmp_path: Path) -> None:
@@ -159,36 +174,31 @@ def test_a_closed_stdout_of_the_bench_ends_the_run(tmp_path: Path) -> None:
     assert (tmp_path / "store" / "latest" / "history.edn").exists()
 
 
-def test_a_request_to_a_node_that_has_closed_its_stdout_is_explained(tmp_path: Path) -> None:
+def test_closed_stdout_explains_a_timeout(tmp_path: Path) -> None:
     words = node(tmp_path, serve="os.close(1); threading.Event().wait()")
     record = run(tmp_path, words, """--time-limit 0.1 --operations '[0 0 :echo "x"]'""")
-    assert "n0 closed its stdout, so no reply can come" in findings(record)[0]
+    assert matches(findings(record)[0], "stdout-stuck", case="closed")
 
 
 @pytest.mark.parametrize(
-    ("answer", "cause"),
+    ("start", "code", "case"),
     [
-        (
-            "sys.stdin.readline()",
-            "A request to n0 was not answered: nothing has come from its stdout.",
-        ),
-        ("pass", " s\nif it is still starting: let it start faster, or start fewer nodes"),
-        (
-            "print('{}', end='', flush=True)",
-            "n0 printed 2 bytes on stdout without a newline at their end: {}",
-        ),
+        ("sys.stdin.readline()", "stdout-stuck", "silent"),
+        ("pass", "stdin-unread", "starting"),
+        ("print('{}', end='', flush=True)", "stdout-stuck", "no-newline"),
         (
             """print('{"src": "n0", "dest": "c0", "body": {"type": "init_ok"}}', flush=True)""",
-            " a message whose in_reply_to is missing; in a reply it must be 1 (an integer)",
+            "misaddressed-reply",
+            "no-id",
         ),
     ],
 )
-def test_a_node_without_an_answer_to_its_init_is_explained(
-    answer: str, cause: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_init_timeout_is_explained(
+    start: str, code: Code, case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cluster, "INIT_TIMEOUT_SECONDS", 5.0)  # for Python on a busy machine
-    words = node(tmp_path, f"{answer}; threading.Event().wait()")
-    assert cause in findings(run(tmp_path, words))[0]
+    cause, reason = findings(run(tmp_path, node(tmp_path, f"{start}; threading.Event().wait()")))
+    assert matches(cause, code, case=case) and matches(reason, "setup-timeout", type="init")
 
 
 @pytest.mark.parametrize("times", [1, 2])
@@ -202,7 +212,7 @@ node_id = "n0"
 print({times} * line, end="", flush=True)"""
     record = run(tmp_path, node(tmp_path, start), "--time-limit 1")
     assert not problems(record)
-    assert any("n0 answered init twice" in text for text in findings(record)) == (times == 2)
+    assert ("duplicate-init-ok" in codes(findings(record))) == (times == 2)
 
 
 def test_a_message_that_is_just_being_printed_does_not_lack_its_newline() -> None:
@@ -240,5 +250,5 @@ def test_a_node_knows_its_id_when_a_timer_of_100_ms_ends(tmp_path: Path) -> None
         folder = tmp_path / str(seed)
         folder.mkdir()
         words = f"--node-count 3 --rate 0 --time-limit 0.15 --seed {seed}"
-        late += bool(run(folder, node(folder, timer), words).metadata.crash)
+        late += bool(run(folder, node(folder, timer), words).metadata.abort)
     assert late < 4  # on a busy machine, a process may be late by itself

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from test_workbench.support.findings import matches
 from test_workbench.support.simulated import findings, simulate
 from workbench.model.verdict import get
 from workbench.run.services import SEQ_KV_STATES, SeqKV, Service, Services
@@ -113,10 +114,10 @@ def test_lin_tso_counts_from_0() -> None:
     assert [ask(store, "ts")["ts"] for _ in range(3)] == [0, 1, 2]
 
 
-def test_a_request_that_a_service_does_not_know_gets_no_reply_and_one_note(tmp_path: Path) -> None:
+def test_unsupported_request_gets_no_reply_and_one_finding(tmp_path: Path) -> None:
     delete = 'node.every(0.1, lambda: node.send("seq-kv", {"type": "delete", "msg_id": 1}))'
     run = simulate(tmp_path, delete, "-w echo --rate 0 --time-limit 1")
     assert "error" not in {m.type for m in run.messages}
-    text, *_ = findings(run)
+    first, *_ = findings(run)
     assert get(run.results, "net", "servers", "send-count") == 9
-    assert text.startswith('seq-kv does not answer a request of the type "delete", which came from')
+    assert matches(first, "unsupported-request", receiver="seq-kv", type="delete", count=9)

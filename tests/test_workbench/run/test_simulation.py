@@ -10,13 +10,16 @@ import sys
 from collections import Counter
 from itertools import pairwise
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from test_workbench.support.findings import find
 from test_workbench.support.simulated import ECHO, NODE, ends, problems, simulate
 from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable
 from workbench import clock
 from workbench.clock import SECOND
+from workbench.model.finding import Code
 from workbench.run import simulation
 
 EVERY_FAULT = "partition,loss,duplicate,pause,clock,kill"
@@ -172,27 +175,28 @@ def test_a_kill_strikes_before_any_statement_and_in_the_midst_of_the_output(tmp_
     assert {*Counter(hellos).values()} == {1, 2, 3}
 
 
-ENDLESS = {
-    "@node.on('echo')\ndef wait(msg):\n    while True: pass": (
-        "n0 cannot be simulated: wait (program.py, line 7) has not returned after "
-    ),
-    "node.on('echo', lambda msg: threading.Semaphore(0).acquire(), blocking=True)": (
-        "n0 cannot be simulated: a blocking handler runs without end, or waits for something other"
-    ),
-    "node.every(0, lambda: None)": "n0 cannot be simulated: its timers take more than 20,000 turns",
+ENDLESS: dict[str, dict[str, Any]] = {
+    "@node.on('echo')\ndef wait(msg):\n    while True: pass": {
+        "case": "slow-handler",
+        "function": "wait",
+        "location": "program.py:7",
+    },
+    "node.on('echo', lambda msg: threading.Semaphore(0).acquire(), blocking=True)": {
+        "case": "blocked-handler"
+    },
+    "node.every(0, lambda: None)": {"case": "timer-flood"},
     "node.on('hello', lambda msg: [node.send('n0', msg['body']) for _ in 'ab'])\n"
-    "node.after(1, lambda: node.send(node.node_id, {'type': 'hello'}))": (
-        "n0 cannot be simulated: it gets more than 20,000 messages in a second"
-    ),
+    "node.after(1, lambda: node.send(node.node_id, {'type': 'hello'}))": {"case": "message-flood"},
 }
 
 
 @pytest.mark.parametrize("program", ENDLESS)
-def test_what_has_no_end_ends_the_run(
+def test_endless_loop_aborts_the_run(
     program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(simulation, "MAX_TURN_SECONDS", 1.0)  # enough even on a busy machine
-    assert ENDLESS[program] in simulate(tmp_path, program, "-w echo --time-limit 3").metadata.crash
+    run = simulate(tmp_path, program, "-w echo --time-limit 3")
+    find(problems(run), "cannot-simulate", nodes=["n0"], **ENDLESS[program])
 
 
 @pytest.mark.parametrize("blocking", [False, True])
@@ -233,16 +237,16 @@ def test_a_handler_is_not_blamed_for_the_wait_for_a_core(monkeypatch: pytest.Mon
 
 
 REFUSED = {
-    "threading.Timer(1, print).start()": "it starts a thread of its own. Use node.every or",
+    "threading.Timer(1, print).start()": "thread",
     "def echo(msg): threading.Thread(target=print).start()\n"
-    "node.on('echo', echo, blocking=True)": "it starts a thread of its own. Use node.every or",
-    "node.on('echo', lambda msg: time.sleep(1))": "it calls time.sleep(1) outside of a blocking",
+    "node.on('echo', echo, blocking=True)": "thread",
+    "node.on('echo', lambda msg: time.sleep(1))": "sleep",
 }
 
 
 @pytest.mark.parametrize("program", REFUSED)
-def test_what_cannot_be_simulated_is_refused(program: str, tmp_path: Path) -> None:
-    assert REFUSED[program] in simulate(tmp_path, program, "-w echo").metadata.crash
+def test_threads_and_sleeps_cannot_be_simulated(program: str, tmp_path: Path) -> None:
+    find(problems(simulate(tmp_path, program, "-w echo")), "cannot-simulate", case=REFUSED[program])
 
 
 def test_the_nodes_of_a_run_share_the_time_but_no_module(tmp_path: Path) -> None:
@@ -279,24 +283,25 @@ def test_a_program_may_exit_after_its_main(tmp_path: Path) -> None:
 
 def test_ctrl_c_ends_a_handler_that_never_returns(tmp_path: Path) -> None:
     program = f"import os\n{ECHO}    os.kill(os.getpid(), 2)\n    while True: pass"
-    crash = simulate(tmp_path, program, "-w echo").metadata.crash
-    assert "echo (program.py, line 11) has not returned after " in crash
+    run = simulate(tmp_path, program, "-w echo")
+    find(problems(run), "cannot-simulate", function="echo", location="program.py:11")
 
 
-NO_NODES = {
-    "while True: input()": "program cannot be simulated: it makes no Node of node.py",
-    "from node import Node; Node()": "ended by itself with exit status 0 (but a node must run",
-    "import node; raise SystemExit(3)": "n0 ended by itself with exit status 3",
-    "import node; 1 / 0": "n0 ended by itself with ZeroDivisionError: division by zero",
-    "#!/bin/sh\nexec node": "only a Python program can be simulated",
-    "#!/usr/bin/env python3\nif:": "line 2: invalid syntax",
+NOT_NODES: dict[str, tuple[Code, dict[str, Any]]] = {
+    "while True: input()": ("cannot-simulate", {"case": "no-node-py"}),
+    "from node import Node; Node()": ("node-exited", {"status": 0}),
+    "import node; raise SystemExit(3)": ("node-exited", {"status": 3}),
+    "import node; 1 / 0": ("node-exited", {"error": "ZeroDivisionError: division by zero"}),
+    "#!/bin/sh\nexec node": ("cannot-simulate", {"case": "not-python"}),
+    "#!/usr/bin/env python3\nif:": ("cannot-start", {"error": "invalid syntax (program, line 2)"}),
 }
 
 
-@pytest.mark.parametrize("text", NO_NODES)
-def test_a_program_that_is_no_node_ends_the_run(text: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("text", NOT_NODES)
+def test_program_that_is_not_a_node_aborts_the_run(text: str, tmp_path: Path) -> None:
     program = runnable(tmp_path / "program", text)
-    assert NO_NODES[text] in simulate(tmp_path, program, "-w echo").metadata.crash
+    code, fields = NOT_NODES[text]
+    find(problems(simulate(tmp_path, program, "-w echo")), code, **fields)
 
 
 def test_constants_replace_those_of_the_program_and_later_ones_derive_from_them(
@@ -307,6 +312,4 @@ def test_constants_replace_those_of_the_program_and_later_ones_derive_from_them(
     assert not problems(simulate(tmp_path, program, f"{words} LIMIT=7"))
     (log,) = tmp_path.glob("*/node-logs/n0.log")
     assert "double: 14" in log.read_text()
-    assert (
-        "it has no constant SIZE" in simulate(tmp_path, program, f"{words} SIZE=7").metadata.crash
-    )
+    find(problems(simulate(tmp_path, program, f"{words} SIZE=7")), "cannot-start", names=["SIZE"])

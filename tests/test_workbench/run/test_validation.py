@@ -1,4 +1,4 @@
-"""Nodes with one oddity each: the last lines of a run say what came, and what to do."""
+"""Nodes that violate the protocol get the right exit status and finding."""
 
 from __future__ import annotations
 
@@ -7,13 +7,17 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from test_workbench.support.findings import find, matches, saved_findings
+from test_workbench.support.protocol import LINES, message, validate
 from test_workbench.support.terminal import ROOT, maelstrom, runnable
 from workbench.cli import main as cli
 from workbench.clock import SECOND
 from workbench.explain import requests
+from workbench.model.finding import Code
 
 NODE = """\
 #!{python}
@@ -36,7 +40,7 @@ for line in sys.stdin:
     asked, body, reply = answer(line)
     text = json.dumps(reply)
     if asked["type"] == "echo":
-        {oddity}
+        {bug}
     print(text, flush=True)
 """
 LATE_START = "20"  # a seed with which n0 starts almost 40 ms after the others
@@ -49,83 +53,76 @@ TWO_ECHOES = (
     "--operations",
     '[0 0 :echo "a"] [0 1 :echo "b"]',
 )
-ECHOED = "but an echo must be the same as its request (wrong replies: "
-ODD = {  # a line of the node: the exit status, and parts of the last lines
-    "pass": (0, ["Everything looks good!"]),
-    "body['echo'] = 7; text = json.dumps(reply)": (1, ["came back as 7, " + ECHOED]),
+# A statement that the node runs before each reply: the exit status, and the expected finding.
+BUGS: dict[str, tuple[int, Code | None, dict[str, Any]]] = {
+    "pass": (0, None, {}),
+    "text += '\\n' + text": (0, None, {}),
+    "body['echo'] = 7; text = json.dumps(reply)": (1, "echo-mismatch", {"count": 2}),
     "body['echo'] = json.loads('[' * 500 + ']' * 500); text = json.dumps(reply)": (
         1,
-        ["n0 sent a malformed message: it is nested deeper than 100: {"],
+        "malformed-message",
+        {"case": "too-deep"},
     ),
-    "text = json.dumps(reply, indent=1)": (1, ["Broken rule", "\nprint one message a line"]),
-    "text = ''": (1, ["Broken rule: n0 printed an empty line on stdout\nremove the bare print()"]),
+    "text = json.dumps(reply, indent=1)": (1, "invalid-json", {"case": "truncated"}),
     "text = '\\nWarning: no x in /me/node.php on line 8'": (
         1,
-        ["n0 reported ", " at /me/node.php:8: Warning: no x in /me/node.php on line 8\n"],
+        "node-error",
+        {"location": "/me/node.php:8"},
     ),
-    "text = repr(reply)": (1, ["single quotes", "\nprint json.dumps(message)"]),
-    "body['echo'] = float('nan'); text = json.dumps(reply)": (
-        1,
-        ["(NaN is not a finite number): {", "\nJSON has no NaN; where the workload asks"],
-    ),
-    "continue": (
-        1,
-        ["cannot be valid: 2 of 2 got no reply within 5 s.\nThe reply that is wanted: {"],
-    ),
+    "continue": (1, "never-ok", {"outcomes": [[2, "timeout", "", ""]], "timeout": 5.0}),
     "reply['body']['in_reply_to'] = str(asked['msg_id']); text = json.dumps(reply)": (
         1,
-        ["\n\nn0 sent c", " a message whose in_reply_to is ", " (an integer), the msg_id of"],
+        "misaddressed-reply",
+        {"case": "wrong-id", "actual": '"1"', "expected": 1},
     ),
     "body['inReplyTo'] = body.pop('in_reply_to'); text = json.dumps(reply)": (
         1,
-        ['; write "in_reply_to", not "inReplyTo": {"type": "echo_ok", '],
+        "misaddressed-reply",
+        {"case": "no-id", "spelling": "inReplyTo"},
     ),
     "reply['dest'] = reply['src']; text = json.dumps(reply)": (
         1,
-        [
-            '\n\nn0 sent itself a reply; its dest must be "c',
-            '", the src of the request: {"type": "echo_ok", "in_reply_to": 1, "echo": "',
-        ],
+        "misaddressed-reply",
+        {"case": "to-itself"},
     ),
     "print(f\"{'x' * 9}Traceback (most recent call last):\\n 1\\nKeyError: 7\", file=sys.stderr)": (
         0,
-        ["n0 reported ", ": KeyError: 7\n"],
+        "node-error",
+        {"error": "KeyError: 7"},
     ),
-    "text = '2026/12/22 18:00:01 Received ' + text": (
-        1,
-        ["(it begins with a date, as the line of a log): 2026/12/22 18:00:01 Received {"],
-    ),
-    "text += '\\n' + text": (0, ["Everything looks good!"]),
-    "reply['dest'] = 'c0'; text = json.dumps(reply)": (
-        1,
-        ["\na reply goes to the src of its request; c0 sent only the init\n"],
-    ),
+    "reply['dest'] = 'c0'; text = json.dumps(reply)": (1, "late-reply", {"case": "init"}),
     "if asked.get('echo') == 'b': reply['body'].update(type='error', code=11)\n"
-    "    text = json.dumps(reply)": (
-        1,
-        [" echo operations got an error, but none may.\n"],
-    ),
+    "    text = json.dumps(reply)": (1, "echo-failed", {"failures": 1}),
     "body['server'] = 1; text = json.dumps(reply)": (
         1,
-        ["\n\nn0 sent a malformed reply to ech", 'remove the field "server" from the bo'],
+        "malformed-reply",
+        {"severity": "cause", "fields": ["server"]},
     ),
-    "reply['ts'] = 1; text = json.dumps(reply)": (1, ['remove the field "ts" from the message']),
-    "sys.exit()": (
-        255,
-        ["exit status 0 (but a node must run until it is killed; with node.py: "],
-    ),
+    "sys.exit()": (255, "node-exited", {"status": 0}),
 }
 
 
-@pytest.mark.parametrize("oddity", ODD)
-def test_an_odd_node_ends_in_a_sentence(oddity: str, tmp_path: Path) -> None:
-    node = runnable(tmp_path / "node", NODE.format(python=sys.executable, oddity=oddity))
-    words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "1", *TWO_ECHOES]
-    status, out, _ = maelstrom(tmp_path, *words)
-    wanted, parts = ODD[oddity]
-    assert status == wanted, out
-    for part in parts:
-        assert part in out
+@pytest.mark.parametrize(("line", "code", "fields"), LINES)
+def test_bad_line_is_reported(line: bytes, code: Code, fields: dict[str, Any]) -> None:
+    find([validate(line)], code, nodes=["n0"], **fields)
+
+
+def test_paused_node_may_reply_late_but_not_to_the_init_client() -> None:
+    assert matches(
+        validate(message("c1", src="n1"), "n1"), "late-reply-after-pause", severity="note"
+    )
+    assert matches(validate(message("c0", src="n1"), "n1"), "late-reply")
+
+
+@pytest.mark.parametrize("bug", BUGS)
+def test_buggy_node_is_diagnosed(bug: str, tmp_path: Path) -> None:
+    node = runnable(tmp_path / "node", NODE.format(python=sys.executable, bug=bug))
+    argv = ["test", "-w", "echo", "--bin", str(node), "--node-count", "1", *TWO_ECHOES]
+    status, out, _ = maelstrom(tmp_path, *argv)
+    expected_status, code, fields = BUGS[bug]
+    assert status == expected_status, out
+    if code:
+        find(saved_findings(tmp_path), code, **fields)
 
 
 TALKING = """\
@@ -144,46 +141,40 @@ for number, line in enumerate(open(0, "rb", buffering=0)):
     if asked["type"] == "init":
         send(src, "init_ok", in_reply_to=asked["msg_id"])
     elif "in_reply_to" not in asked:
-        {oddity}
+        {bug}
 """
-TALK = {  # a line of each of two nodes, for all requests but init: parts of the last lines
-    "send('seq-kv', 'read', key=1, msg_id=number); time.sleep(99)": [
-        " has read nothing from its stdin since ",
-        ", which seq-kv has answered\n",
-        "\nto get a reply, a node must go on reading\n",
-    ],
-    "send(other, 'ask', msg_id=number); time.sleep(99)": [
-        ' s, when it had sent n0 {"type": "ask", "msg_id": ',
-        ' s, when it had sent n1 {"type": "ask", "msg_id": ',
-    ],
-}
 
 
-@pytest.mark.parametrize("oddity", TALK)
-def test_nodes_that_talk_in_an_odd_way_end_in_a_sentence(
-    oddity: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize(
+    ("dest", "peers", "is_answered"),
+    [("'seq-kv'", {"seq-kv"}, True), ("other", {"n0", "n1"}, False)],
+)
+def test_node_that_blocks_on_a_request_is_reported(
+    dest: str, peers: set[str], is_answered: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Each node sends a request, and then stops reading stdin."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(requests, "PIPE_LAG", 3 * SECOND)  # enough even on a busy machine
-    node = runnable(tmp_path / "node", TALKING.format(python=sys.executable, oddity=oddity))
+    bug = f"send({dest}, 'read', key=1, msg_id=number); time.sleep(99)"
+    node = runnable(tmp_path / "node", TALKING.format(python=sys.executable, bug=bug))
     cli.main(["test", "-w", "echo", "--bin", str(node), "--node-count", "2", *TWO_ECHOES])
-    out = capsys.readouterr().out
-    for part in TALK[oddity]:
-        assert part in out
+    chain = find(saved_findings(tmp_path), "stdin-unread", case="waiting").details["chain"]
+    assert {link["peer"] for link in chain} == peers
+    assert chain[-1]["answered"] == is_answered
 
 
-def test_a_node_without_node_py_is_told_where_it_is(tmp_path: Path) -> None:
+def test_hint_for_missing_node_py_works(tmp_path: Path) -> None:
     node = tmp_path / "echo"
     shutil.copy(ROOT / "tests" / "nodes" / "echo.py", node)
     words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "1", *TWO_ECHOES]
     status, out, _ = maelstrom(tmp_path, *words, PYTHONPATH="")
-    assert status == 255 and f"or set PYTHONPATH={ROOT}\n" in out
-    (advice,) = (line for line in out.splitlines() if "it needs node.py beside it" in line)
-    subprocess.run(shlex.split(advice.rpartition(": ")[2]), check=True)
+    assert status == 255 and f"PYTHONPATH={ROOT}" in out
+    (command,) = (line for line in out.splitlines() if "ln -s" in line)
+    subprocess.run(shlex.split(command), check=True)
     assert maelstrom(tmp_path, *words, PYTHONPATH="")[0] == 0
 
 
-def test_a_node_that_fails_on_a_message_before_its_init(tmp_path: Path) -> None:
+def test_crash_on_a_message_before_init_is_explained(tmp_path: Path) -> None:
     """A shell starts at once, so n1 sends before the bench has started n0."""
     node = runnable(
         tmp_path / "node",
@@ -199,6 +190,5 @@ sleep 9
 """,
     )
     words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "2", "--seed", LATE_START]
-    status, out, _ = maelstrom(tmp_path, *words)
-    assert status == 255
-    assert '\nBefore its init, n0 got this message from n1: {"type": "hello"}\nThe real Ma' in out
+    assert maelstrom(tmp_path, *words)[0] == 255
+    find(saved_findings(tmp_path), "message-before-init", nodes=["n0"], sender="n1")

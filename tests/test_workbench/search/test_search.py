@@ -19,6 +19,7 @@ from typing import Any
 
 import pytest
 
+from test_workbench.support.findings import find, saved_findings
 from test_workbench.support.simulated import simulate
 from test_workbench.support.terminal import ENVIRONMENT, ROOT, runnable
 from workbench.cli import command_line
@@ -290,7 +291,8 @@ def test_ctrl_c_ends_the_search_beside_a_test(tmp_path: Path, started: Start) ->
     until(begun, "5 of 1000 s")
     assert processes(tmp_path)
     begun.send_signal(signal.SIGINT)
-    assert "cut short by SIGINT" in until(begun, "no line has this") and begun.wait() == 2
+    assert begun.communicate() and begun.returncode == 2
+    find(saved_findings(tmp_path), "interrupted", by="SIGINT")
     assert not processes(tmp_path)
     assert {path.name for path in (tmp_path / "store/latest/").iterdir() if path.is_dir()} == {
         "node-logs"
@@ -335,23 +337,37 @@ def test_a_node_that_a_small_test_lacks_is_no_fault(tmp_path: Path) -> None:
         assert run.metadata.violation and bool(failure_of(run)) == is_fault
 
 
-def test_it_is_told_at_once_if_no_operation_is_ok(tmp_path: Path, started: Start) -> None:
+def test_failures_are_compared_by_code_and_by_the_nodes_error(tmp_path: Path) -> None:
+    def failure(program: str) -> Failure:
+        found = failure_of(simulate(tmp_path, program, "-w echo --time-limit 1"))
+        assert found
+        return found
+
+    assert failure("print('one')").is_like(failure("print('two')"))
+    assert not failure("print('one')").is_like(failure("print('{}')"))
+    assert failure("{}[1]").is_like(failure("{}['x']"))
+    assert not failure("{}[1]").is_like(failure("1 / 0"))
+
+
+def test_warning_and_never_ok_are_printed_while_the_test_runs(
+    tmp_path: Path, started: Start
+) -> None:
     node = wrong(tmp_path)
     node.write_text(node.read_text().replace("generate_ok", "generated"))
     begun = started(node, "-w unique-ids --node-count 1 --time-limit 1000 --rate 50")
-    out = until(begun, "No generate operation has been ok yet: ")
-    assert 'its type must be "generate_ok", not "generated"' in out
+    assert '"generated"' in until(begun, "The test goes on.")
+    assert '"generate_ok"' in until(begun, "The test goes on.")
     begun.send_signal(signal.SIGINT)
     assert begun.communicate() and begun.returncode
 
 
-def test_a_crash_is_told_before_the_search(tmp_path: Path, started: Start) -> None:
+def test_crash_is_printed_before_the_search(tmp_path: Path, started: Start) -> None:
     """The node ends with a request that no small test has."""
     node = wrong(tmp_path)
     end = "given.append(msg)\n    if len(given) == 300:\n        import os; os._exit(3)"
     node.write_text(node.read_text().replace("given.append(msg)", end))
     begun = started(node, "-w unique-ids --node-count 1 --time-limit 1000 --rate 500")
-    assert "n0 ended by itself" in until(begun, "Looking for a small test")
+    assert "n0 exited" in until(begun, "Looking for a small test")
     begun.send_signal(signal.SIGINT)
     assert begun.communicate() and begun.returncode == 255
 

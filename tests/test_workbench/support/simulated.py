@@ -6,11 +6,14 @@ import shlex
 import tempfile
 from pathlib import Path
 
+from test_workbench.support.findings import RENDERING_FAILED
 from test_workbench.support.terminal import runnable
 from workbench.cli import command_line
 from workbench.explain import explain
+from workbench.model.finding import Finding
 from workbench.model.history import Op
 from workbench.model.record import Record
+from workbench.report.diagnostics import render
 from workbench.run.runner import Runner
 from workbench.workloads import check_run
 
@@ -49,12 +52,19 @@ def ends(run: Record) -> list[Op]:
     return [op for op in run.history if op.process != "nemesis" and op.type != "invoke"]
 
 
-def problems(run: Record) -> list[str]:
-    """The faults that make a run invalid or worse, besides its history."""
-    return [str(fault) for fault in (run.metadata.violation, run.metadata.crash) if fault]
+def problems(run: Record) -> list[Finding]:
+    """Returns the protocol violation or the abort that stopped a run, if any."""
+    return _renderable([*filter(None, [run.metadata.violation, run.metadata.abort])], run)
 
 
-def findings(run: Record) -> list[str]:
-    """The findings on a run, as text."""
+def findings(run: Record) -> list[Finding]:
+    """Checks a run and returns its findings."""
     check_run(run)
-    return [str(finding) for finding in explain(run)]
+    return _renderable(explain(run), run)
+
+
+def _renderable(findings: list[Finding], run: Record) -> list[Finding]:
+    """Asserts that each finding has the fields that its template needs."""
+    for finding in findings:
+        assert RENDERING_FAILED not in render(finding, run)
+    return findings

@@ -14,13 +14,14 @@ import pytest
 
 from test_workbench.support.cases import BUGGY, CORRECT, FIVE, PARTITIONS
 from test_workbench.support.chatter import WORDS
-from test_workbench.support.simulated import problems, simulate
+from test_workbench.support.findings import find
+from test_workbench.support.simulated import findings, problems, simulate
 from test_workbench.support.terminal import ENVIRONMENT, ROOT, runnable
-from workbench.explain import explain
 from workbench.model.journal import MAX_BODY_CHARS
 from workbench.model.record import Record
 from workbench.model.verdict import get
-from workbench.workloads import check_run, description
+from workbench.report.diagnostics import render
+from workbench.workloads import description
 
 
 def operated(folder: Path, workload: str, node: str, words: str) -> Record:
@@ -60,9 +61,9 @@ def test_harmless_messages_are_not_blamed(
     words = words.replace("--node-count 5", "--node-count 3")  # the chatter takes long
     words = f"-w {workload} {words} {PARTITIONS} -- {ROOT}/tests/nodes/{node} {fault}"
     run = simulate(tmp_path, ROOT / "tests/test_workbench/support/chatter.py", words)
-    check_run(run)
-    explanation = explain(run)
-    assert not [finding for finding in explanation if any(word in str(finding) for word in WORDS)]
+    explanation = findings(run)
+    texts = [render(finding, run) for finding in explanation]
+    assert not [text for text in texts if any(word in text for word in WORDS)]
     assert fault or not [finding for finding in explanation if finding.severity != "note"]
 
 
@@ -84,7 +85,10 @@ def test_at_the_end_each_thread_reads_once_the_nodes_have_recovered(
 def test_the_broadcast_node_reaches_the_figures_of_fly_io(tmp_path: Path) -> None:
     """Its challenges 3d and 3e ask for these figures, each for some of them."""
     challenge = "--node-count 25 --time-limit 5 --rate 100 --latency 100"
-    results = check_run(operated(tmp_path, "broadcast", "broadcast.py", challenge)).results
+    run = operated(tmp_path, "broadcast", "broadcast.py", challenge)
+    for name in "3d", "3e":
+        find(findings(run), "challenge-goals", challenge=name, case="met")
+    results = run.results
     latencies = get(results, "workload", "stable-latencies")  # in ms, by quantile
     assert latencies[0.5] < 400 and latencies[1] < 600
     assert get(results, "net", "servers", "msgs-per-op") < 20
@@ -110,4 +114,5 @@ def test_a_workload_of_ones_own_is_one_file(tmp_path: Path) -> None:
         return done.stdout + done.stderr
 
     assert "Everything looks good!" in last_lines(node)
-    assert " got the lock, but process " in last_lines(node.replace("if holders:", "if False:"))
+    out = last_lines(node.replace("if holders:", "if False:"))
+    assert "Analysis invalid!" in out and re.search(r"lock-held-twice: c\d+'s acquire", out)

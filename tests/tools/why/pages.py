@@ -18,7 +18,7 @@ import raft
 from tools.why.narration import SNAPSHOT, View
 from tools.why.rules import GROUPS, RULES, Rule
 from tools.why.scenario import ONE_LEADER, Scene, Step
-from workbench.checkers.drawing import tag
+from workbench.report.drawing import tag
 from workbench.report.html import document
 
 FOLDER = Path(__file__).resolve().parents[3] / "store" / "why"

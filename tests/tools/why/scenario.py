@@ -27,7 +27,7 @@ import tutorial
 from node import Body, Message
 from tools.why.narration import SNAPSHOT, View, changes, join, name_of, names, refusal, shown
 from tools.world import InProcessNode, World
-from workbench.checkers.register import analyse
+from workbench.checkers.register import NO_VALUE, analyse
 from workbench.model.history import Op
 
 # Properties, in the paper's words (figure 3, section 8).
@@ -414,7 +414,7 @@ class Scene(World):
         analysis = analyse(self.history)
         if analysis.valid is False:
             held = analysis.final_paths[0][-1].before
-            expected = "its write had failed" if held == "absent" else f"x was {held}"
+            expected = "its write had failed" if held == NO_VALUE else f"x was {held}"
             value = f"x={op.value}" if op.value else "that there is no x"
             self.tell(f"read {value}, but {expected}", "The client", breaks=LINEARIZABLE)
 

@@ -12,6 +12,5 @@ Each has `check(history, ...)`, which returns a Verdict. A checker needs only a 
     rw_register     txn-rw-register, after Elle's rw-register
 
 The checkers of transactions share elle (verdict and explanations), cycles (search), consistency
-(models) and transactions (reading a history). clojure has the rules for comparing values, and
-drawing draws contradictions.
+(models) and transactions (reading a history). clojure has the rules for comparing values.
 """

@@ -15,9 +15,9 @@ TREE_LEVELS = range(1, 8)  # a hash of 32 bits fills seven levels of five bits
 
 
 def compare(left: Any, right: Any) -> int:
-    """Orders two values as Clojure's `compare` does. Raises TypeError for values without an order.
+    """Orders two values as Clojure's `compare` does: null first, shorter lists before longer ones.
 
-    Null comes first. A shorter list comes before a longer one.
+    Raises TypeError, with the two values as its arguments, if they cannot be compared.
     """
     if left is None:
         return 0 if right is None else -1
@@ -29,9 +29,9 @@ def compare(left: Any, right: Any) -> int:
         return next(filter(None, map(compare, left, right)), 0)
     left_is_number = isinstance(left, int | float) and not isinstance(left, bool)
     right_is_number = isinstance(right, int | float) and not isinstance(right, bool)
-    same_type = type(left) is type(right) and not isinstance(left, dict | set | frozenset)
+    same_type = type(left) is type(right) and isinstance(left, str | bool)
     if not same_type and not (left_is_number and right_is_number):
-        raise TypeError(f"{edn.dumps(left)[:60]} and {edn.dumps(right)[:60]} have no order")
+        raise TypeError(left, right)
     if left > right:
         return 1
     return -1 if left < right else 0

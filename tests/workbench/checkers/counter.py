@@ -13,30 +13,28 @@ if a read is out of bounds, and otherwise unknown.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import starmap
+from dataclasses import replace
 from typing import Any
 
+from workbench.model.finding import Finding
 from workbench.model.history import HistoryError, Op, clients, paired, show, to_map
-from workbench.model.verdict import Verdict, at, missing, reason, warning
+from workbench.model.verdict import Verdict, reason
 
 MAX_RANGES = 100_000  # each add with an unknown outcome can double the acceptable ranges
 Range = tuple[int, int]  # the least and the greatest of consecutive acceptable values
 
 
 def check(ops: Sequence[Op]) -> Verdict:
-    """Judges a history of g-counter or pn-counter."""
+    """Checks a history of g-counter or pn-counter."""
     definite = sum(_delta(op) for op in ops if (op.f, op.type) == ("add", "ok"))
     possible = [_delta(op) for op in ops if (op.f, op.type) == ("add", "info")]
     reads = [op for op in ops if op.extra("final?") and op.type == "ok"]
     values = [op.value for op in reads]
     acceptable = _acceptable_ranges(definite, possible)
     if acceptable is None:
-        text = (
-            f"The {len(possible)} adds with an unknown outcome allow more than {MAX_RANGES:,} "
-            "separate values, too many to list."
-        )
         entries = {"errors": None, "final-reads": values, "acceptable": None}
-        return Verdict.of(None, entries, [reason(text)])
+        finding = reason("inconclusive", case="too-many-sums", adds=len(possible), limit=MAX_RANGES)
+        return Verdict.of(None, entries, [finding])
     errors = [
         op
         for op in reads
@@ -47,38 +45,28 @@ def check(ops: Sequence[Op]) -> Verdict:
         "final-reads": values,
         "acceptable": [list(bounds) for bounds in acceptable],
     }
-    sums = f"The acknowledged adds sum to {definite}"
-    if possible:
-        sums += f", and adds with an unknown outcome may count too ({len(possible)})"
     findings = [
-        missing(f"Process {op.process}'s final read {at(op)} found {show(op.value)}. {sums}.", op)
+        reason("wrong-final-count", op, values=[op.value, definite], has_unknown=bool(possible))
         for op in errors
     ]
     impossible = [*_impossible_reads(ops)]
     if reads:
-        return Verdict.of(not errors, entries, [*findings, *starmap(warning, impossible)])
-    findings = [*starmap(reason, impossible)] or [
-        reason("No final read succeeded, so the sum of the adds was not judged.")
-    ]
+        findings += [replace(finding, severity="warning") for finding in impossible]
+        return Verdict.of(not errors, entries, findings)
+    findings = impossible or [reason("inconclusive", case="no-final-read")]
     return Verdict.of(False if impossible else None, entries, findings)
 
 
-def _impossible_reads(ops: Sequence[Op]) -> Iterator[tuple[str, Op]]:
-    """Yields a sentence for each read that no subset of the adds begun before its end explains."""
+def _impossible_reads(ops: Sequence[Op]) -> Iterator[Finding]:
+    """Yields the reads that are outside the bounds of the adds invoked before they completed."""
     events = clients(ops)
     failed = {invocation.index for op, invocation in paired(events) if op.type == "fail"}
     least = most = 0
     for op in events:
         if op.f == "add" and op.type == "invoke" and op.index not in failed:
             least, most = least + min(_delta(op), 0), most + max(_delta(op), 0)
-        if op.f != "read" or op.type != "ok" or _lies_between(least, op.value, most):
-            continue
-        sums = f"between {least} and {most}" if least else f"at most {most}"
-        yield (
-            f"Process {op.process}'s read {at(op)} found {show(op.value)}, but all adds that had "
-            f"begun by then make {sums}.",
-            op,
-        )
+        if (op.f, op.type) == ("read", "ok") and not _lies_between(least, op.value, most):
+            yield reason("impossible-count", op, values=[op.value, least, most])
 
 
 def _lies_between(least: int, value: Any, most: int) -> bool:

@@ -44,9 +44,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple
+from typing import Any, Final
 
-from workbench.checkers import consistency, cycles, drawing
+from workbench.checkers import consistency, cycles
 from workbench.checkers.cycles import (
     CYCLE_EDGES,
     EDGE_NAMES,
@@ -58,34 +58,26 @@ from workbench.checkers.cycles import (
     Access,
     Graph,
 )
-from workbench.checkers.transactions import Transactions, Txn, describe, show
+from workbench.checkers.transactions import Transactions, Txn
 from workbench.model.edn import Keyword, identity, keyed
 from workbench.model.finding import Finding
 from workbench.model.history import HistoryError, Op, clients, paired
-from workbench.model.verdict import Verdict, at, reason, warning
+from workbench.model.verdict import Verdict, reason, warning
 
-MAX_EXPLAINED_PER_TYPE = 8  # anomalies explained in words
-MAX_CYCLE_STEPS_SHOWN = 40  # the middle of a longer cycle is left out
-EMPTY_GRAPH = "empty-transaction-graph"
+MAX_EXAMPLES_PER_TYPE = 8  # in the results and in Elle's files
+MIN_TXNS_TO_EXPECT_EDGES = 50
+EMPTY_GRAPH: Final = "empty-transaction-graph"
 
 Key = Any
 Version = Any
 
 
-class Anomaly(NamedTuple):
-    """An anomaly, and the events that show it: the transactions T1, T2, ..."""
-
-    type: str
-    words: str
-    events: Sequence[Op] = ()
-    # For each edge of a cycle: its kind, and a sentence on it. The last one leads to T1.
-    steps: Sequence[tuple[str, str]] = ()
-
-
-def anomaly(type: str, words: str, *txns: Txn) -> Anomaly:
-    """Makes an anomaly whose words name transactions as T1, T2, ..."""
-    legend = [f"  T{number} is {describe(txn.op)}" for number, txn in enumerate(txns, 1)]
-    return Anomaly(type, "\n".join([f"{type}: {words}", *legend]), [txn.op for txn in txns])
+def by_anomaly_type(findings: Iterable[Finding]) -> dict[str, list[Finding]]:
+    """Groups findings by Jepsen's name for the anomaly: their "type", or else their code."""
+    by_type: dict[str, list[Finding]] = {}
+    for finding in findings:
+        by_type.setdefault(finding.details.get("type", finding.code), []).append(finding)
+    return by_type
 
 
 class Versions:
@@ -163,14 +155,14 @@ def link_realtime(graph: Graph, ops: Iterable[Op]) -> None:
 # Anomalies without a cycle
 
 
-def non_cycle_anomalies(history: Transactions, write: str) -> Iterator[Anomaly]:
+def non_cycle_anomalies(history: Transactions, write: str) -> Iterator[Finding]:
     """Yields the anomalies that lists and registers share. `write` is the f of a write."""
     yield from _aborted_reads(history, write)
     yield from _intermediate_reads(history, write)
     yield from _lost_updates(history, write)
 
 
-def _aborted_reads(history: Transactions, write: str) -> Iterator[Anomaly]:
+def _aborted_reads(history: Transactions, write: str) -> Iterator[Finding]:
     """Yields G1a: reads of a value that a failed transaction wrote."""
     failed = history.writers(history.failed, write)
     if not failed:
@@ -178,14 +170,11 @@ def _aborted_reads(history: Transactions, write: str) -> Iterator[Anomaly]:
     for txn, mop in history.reads:
         for value in mop.values_read:
             if writer := failed.get((mop.key, value)):
-                words = (
-                    f"T1 read {show(value)} in key {show(mop.key)}, which T2 wrote; but T2 failed, "
-                    "so nobody may see it."
-                )
-                yield anomaly("G1a", words, txn, writer)
+                events = txn.op, writer.op
+                yield reason("aborted-read", *events, keys=[mop.key], values=[value], type="G1a")
 
 
-def _intermediate_reads(history: Transactions, write: str) -> Iterator[Anomaly]:
+def _intermediate_reads(history: Transactions, write: str) -> Iterator[Finding]:
     """Yields G1b: reads of a value that was not its transaction's last write to the key."""
     overwritten: dict[tuple[Key, Any], Txn] = {}  # the writer of each intermediate value
     for txn in history.events:
@@ -201,14 +190,11 @@ def _intermediate_reads(history: Transactions, write: str) -> Iterator[Anomaly]:
         value = mop.values_read[-1] if mop.values_read else None
         writer = overwritten.get((mop.key, value)) if value is not None else None
         if writer and writer.op.index != txn.op.index:
-            words = (
-                f"T1 read {show(value)} in key {show(mop.key)}, which T2 wrote; but T2 then wrote "
-                "this key again. T1 saw half of T2."
-            )
-            yield anomaly("G1b", words, txn, writer)
+            events = txn.op, writer.op
+            yield reason("intermediate-read", *events, keys=[mop.key], values=[value], type="G1b")
 
 
-def _lost_updates(history: Transactions, write: str) -> Iterator[Anomaly]:
+def _lost_updates(history: Transactions, write: str) -> Iterator[Finding]:
     """Yields the sets of transactions that read the same version of a key, and then wrote it."""
     updates: dict[tuple[Key, Any], list[Txn]] = defaultdict(list)
     for txn in history.oks:
@@ -222,12 +208,7 @@ def _lost_updates(history: Transactions, write: str) -> Iterator[Anomaly]:
                 updates[mop.key, read[mop.key]].append(txn)
     for (key, value), txns in updates.items():
         if len(txns) > 1:
-            others = "others" if len(txns) > 2 else "other"
-            words = (
-                f"these {len(txns)} transactions read {show(value)} in key {show(key)}, and then "
-                f"wrote the key. One came first: the {others} should have read its write."
-            )
-            yield anomaly("lost-update", words, *txns)
+            yield reason("lost-update", *(txn.op for txn in txns), keys=[key], values=[value])
 
 
 # The verdict
@@ -238,7 +219,7 @@ class Evidence:
     """A checker's findings in a history before the search for cycles."""
 
     graph: Graph  # without edges of time
-    anomalies: list[Anomaly]  # those that show without a cycle
+    anomalies: list[Finding]  # those that show without a cycle
     warnings: Sequence[Finding] = ()  # faults that Elle overlooks
     # Reads of values that nobody wrote. Warnings in a valid history, reasons in an invalid one.
     garbage_reads: Sequence[Finding] = ()
@@ -247,11 +228,13 @@ class Evidence:
 
 def decide(
     ops: Sequence[Op],
-    analyse: Callable[[Sequence[Op]], Evidence],
+    analyse: Callable[[Sequence[Op]], Evidence | Finding],
     models: Sequence[str],
     registers: bool = False,
 ) -> Verdict:
     """Searches for cycles, and returns the verdict.
+
+    `analyse` returns a finding instead of evidence if the history cannot be checked.
 
     For registers, Maelstrom replaces Elle's verdict (maelstrom.workload.txn-rw-register/checker): a
     history without any edge is invalid, and a search that ended early does not make it unknown.
@@ -261,56 +244,52 @@ def decide(
         prohibited = consistency.forbidden_anomalies(models)
         evidence = analyse(ops)
     except HistoryError as problem:
-        error = f"The history cannot be judged: {problem}."
-        return Verdict.of(None, {"error": error}, [reason(error), *warnings])
+        evidence = reason("uncheckable-history", error=str(problem))
+    if isinstance(evidence, Finding):
+        return Verdict.of(None, {"error": evidence}, [evidence, *warnings])
     warnings += evidence.warnings
     if not prohibited:
-        text = f"No anomaly of transactions speaks against {' or '.join(models)}, so any history "
-        warnings.append(warning(f"{text}is valid. Try strict-serializable or serializable."))
+        warnings.append(warning("vacuous-model", models=[*models]))
     if "G-single-item-realtime" in prohibited:
         warnings += evidence.stale_reads
-    by_type = _anomalies_by_type(evidence, ops, prohibited)
+    by_type = _all_anomalies(evidence, ops, prohibited, registers)
     if "internal" in by_type and "internal" not in prohibited:
-        allowed = f"{by_type['internal'][0].words}\n  {' and '.join(models)} allows that."
-        warnings.append(warning(allowed, *by_type["internal"][0].events))
+        allowed = by_type["internal"][0].with_details(allowed_by=[*models])
+        warnings.append(replace(allowed, severity="warning"))
     reported = _without_redundant({*by_type} & {*prohibited, EMPTY_GRAPH})
     if registers:
         prohibited |= {EMPTY_GRAPH}
     forbidden = [type for type in reported if type in prohibited]
+    examples = {type: by_type[type][:MAX_EXAMPLES_PER_TYPE] for type in reported}
     entries: dict[str, Any] = {}
     if reported:
-        explanations = {
-            type: [case.words for case in by_type[type][:MAX_EXPLAINED_PER_TYPE]]
-            for type in reported
-        }
         weakest, stronger = consistency.ruled_out(by_type)
         entries = {
             "anomaly-types": [*map(Keyword, reported)],
-            "anomalies": keyed(explanations),
+            "anomalies": keyed(examples),
             "not": frozenset(map(Keyword, weakest)),
             "also-not": frozenset(map(Keyword, stronger)),
         }
-    why = [_example(by_type[type]) for type in reported]
-    why.sort(key=lambda finding: len(finding.text))
-    files = _files(by_type[type] for type in reported if type != EMPTY_GRAPH)
+    why = [replace(by_type[type][0], count=len(by_type[type])) for type in reported]
+    why.sort(key=lambda finding: len(finding.operations))
     if forbidden:
-        if forbidden == [EMPTY_GRAPH]:
-            why.append(reason("The real Maelstrom calls such a run invalid."))
-        else:
-            verdict = f"The history is not {' and '.join(models)}: it has {', '.join(forbidden)}."
-            why.insert(0, reason(f"{verdict} {_describe_strongest(by_type, models)}"))
+        if forbidden != [EMPTY_GRAPH]:
+            satisfied = _strongest(by_type, models)
+            why.insert(
+                0, reason("model-violated", models=[*models], types=forbidden, satisfied=satisfied)
+            )
         causes = [replace(finding, severity="reason") for finding in evidence.garbage_reads]
-        return Verdict.of(False, entries, [*causes, *why, *warnings], files)
+        return Verdict.of(False, entries, [*causes, *why, *warnings], _files(examples))
     if registers or not reported:
         return Verdict.of(True, entries, [*evidence.garbage_reads, *warnings])
-    return Verdict.of(None, {**entries, "error": why[0].text}, [*why, *warnings], files)
+    return Verdict.of(None, {**entries, "error": why[0]}, [*why, *warnings], _files(examples))
 
 
-def _describe_strongest(anomalies: Iterable[str], models: Iterable[str]) -> str:
-    """Names the strongest models that hold, of those weaker than the judged ones.
+def _strongest(anomalies: Iterable[str], models: Iterable[str]) -> list[str]:
+    """Returns the strongest models that the history satisfies, among those weaker than `models`.
 
-    Only models defined by cycles count: Elle has no complete test for the others. For a model that
-    needs edges of real time, the graph has no edges of processes (see `_anomalies_by_type`).
+    Only models defined by cycles count, because Elle has no complete test for the others. If
+    `models` need real-time edges, the graph has no process edges (see `_all_anomalies`).
     """
     below = consistency.weaker_than(map(consistency.model_name, models))
     prohibited = consistency.forbidden_anomalies(models)
@@ -318,61 +297,35 @@ def _describe_strongest(anomalies: Iterable[str], models: Iterable[str]) -> str:
     untested = PROCESS if needs_realtime else 0
     tested = {model for model in below & CYCLE_EDGES.keys() if not CYCLE_EDGES[model] & untested}
     hold = tested - consistency.impossible_models(anomalies)
-    strongest = [model for model in CYCLE_EDGES if model in hold - consistency.weaker_than(hold)]
-    if not strongest:
-        return "No weaker model holds."
-    if len(strongest) == 1:
-        return f"The strongest model that holds is {strongest[0]}."
-    return f"The strongest models that hold are {', '.join(strongest[:-1])} and {strongest[-1]}."
+    return [model for model in CYCLE_EDGES if model in hold - consistency.weaker_than(hold)]
 
 
-MIN_TXNS_TO_EXPECT_EDGES = 50
-
-
-def _anomalies_by_type(
-    evidence: Evidence, ops: Sequence[Op], prohibited: frozenset[str]
-) -> dict[str, list[Anomaly]]:
+def _all_anomalies(
+    evidence: Evidence, ops: Sequence[Op], prohibited: frozenset[str], registers: bool
+) -> dict[str, list[Finding]]:
     """Adds the edges of time that matter, and returns all anomalies by type."""
     graph = evidence.graph
     if any(type.endswith("-realtime") for type in prohibited):
         link_realtime(graph, clients(ops))
     elif any(type.endswith("-process") for type in prohibited):
         link_processes(graph)
-    by_type: dict[str, list[Anomaly]] = {}
-    for case in [*evidence.anomalies, *cycle_anomalies(graph)]:
-        by_type.setdefault(case.type, []).append(case)
+    by_type = by_anomaly_type([*evidence.anomalies, *cycle_anomalies(graph)])
     if graph.empty:
-        count = sum(op.type == "ok" for op in clients(ops))
-        words = "No transaction depends on another one, so there is nothing to judge. "
-        if count < MIN_TXNS_TO_EXPECT_EDGES:
-            words += "Run the test longer, or at a higher rate."
-        else:
-            words += f"Of {count:,} transactions, none read what another one wrote: "
-            words += "do reads find writes?"
-        by_type[EMPTY_GRAPH] = [Anomaly(EMPTY_GRAPH, words)]
+        oks = sum(op.type == "ok" for op in clients(ops))
+        case = "too-few" if oks < MIN_TXNS_TO_EXPECT_EDGES else "no-dependencies"
+        by_type[EMPTY_GRAPH] = [reason(EMPTY_GRAPH, case=case, oks=oks, is_invalid=registers)]
     return by_type
 
 
-def _example(anomalies: Sequence[Anomaly]) -> Finding:
-    """Returns the first explanation of a type, and the number of the others."""
-    first, more = anomalies[0], len(anomalies) - 1
-    others = f"\n  And {more:,} more of the type {first.type}." if more else ""
-    return reason(first.words + others, *first.events)
-
-
-def _files(groups: Iterable[Sequence[Anomaly]]) -> dict[str, str]:
-    """Returns Elle's files: each type in words, and a drawing of each cycle."""
-    files = {}
-    for anomalies in groups:
-        type = anomalies[0].type
-        texts = list(dict.fromkeys(case.words for case in anomalies))[:MAX_EXPLAINED_PER_TYPE]
-        numbered = (f"{type} #{number}\n\n{words}" for number, words in enumerate(texts))
-        files[f"elle/{type}.txt"] = "\n\n\n".join(numbered) + "\n"
-        for number, case in enumerate(anomalies[:MAX_EXPLAINED_PER_TYPE]):
-            if case.steps:
-                heading = case.words.split("\n")[0]
-                files[f"elle/{type}/{number}.svg"] = drawing.cycle(heading, case.events, case.steps)
-    return files
+def _files(examples: dict[str, list[Finding]]) -> dict[str, Any]:
+    """Returns the data for Elle's files: a text for each type, and a drawing of each cycle."""
+    texts = {f"elle/{type}.txt": group for type, group in examples.items() if type != EMPTY_GRAPH}
+    return texts | {
+        f"elle/{type}/{number}.svg": finding
+        for type, group in examples.items()
+        for number, finding in enumerate(group)
+        if finding.code == "dependency-cycle"
+    }
 
 
 def _without_redundant(types: set[str]) -> list[str]:
@@ -387,22 +340,10 @@ def _existence_type(model: str) -> str:
 
 
 def _changed_replies(ops: Sequence[Op]) -> Iterator[Finding]:
-    """Warns of the first reply with a transaction other than that of its request."""
-    replies = [(op, request) for op, request in paired(clients(ops)) if op.type == "ok"]
-    changed = [
-        (reply, request)
-        for reply, request in replies
-        if _without_results(reply) != _without_results(request)
-    ]
-    if changed:
-        reply, request = changed[0]
-        yield warning(
-            f"Process {reply.process} asked for {show(request.value)}, but the reply "
-            f"{at(reply)} is about {show(reply.value)}. A reply must have the reads and writes of "
-            f"its request. The verdict is about the replies, as in Maelstrom "
-            f"(such replies: {len(changed):,} of {len(replies):,}).",
-            reply,
-        )
+    """Yields a warning for each reply whose micro-operations differ from those of its request."""
+    for reply, request in paired(clients(ops)):
+        if reply.type == "ok" and _without_results(reply) != _without_results(request):
+            yield warning("changed-transaction", reply, values=[request.value, reply.value])
 
 
 def _without_results(op: Op) -> Any:
@@ -419,78 +360,40 @@ def _without_results(op: Op) -> Any:
 # Cycles
 
 
-def cycle_anomalies(graph: Graph) -> Iterator[Anomaly]:
+def cycle_anomalies(graph: Graph) -> Iterator[Finding]:
     """Yields the weakest models that each component rules out, and cycles that prove it."""
     for part in cycles.cyclic_subgraphs(graph.out):
         by_model = dict(cycles.cyclic_models(part))
         for model, cycle in by_model.items():
-            yield _existence_anomaly(model, sorted(cycle))
+            yield reason(
+                "cycle-exists",
+                type=_existence_type(model),
+                model=model,
+                indices=sorted(cycle),
+                edges=[name for label, name in EDGE_NAMES.items() if CYCLE_EDGES[model] & label],
+                allows_rw=cycles.allows_rw(model),
+            )
         candidates = [*by_model.values(), cycles.g_single_cycle(part)]
         proofs = {frozenset(cycle): cycle for cycle in candidates if cycle}
-        yield from (_explain(graph, cycle) for cycle in proofs.values())
+        yield from (_cycle(graph, cycle) for cycle in proofs.values())
 
 
-def _explain(graph: Graph, cycle: Sequence[int]) -> Anomaly:
-    """Explains a cycle with a numbered list of its steps, and a drawing."""
+def _cycle(graph: Graph, cycle: Sequence[int]) -> Finding:
+    """Returns the finding for a cycle.
+
+    Its "edges" lead from each transaction to the next. Each is [name] for an edge of time, and
+    otherwise the name followed by the fields of an `Access`.
+    """
     labels = graph.reasons(cycle)
-    type, count = cycles.type_of(labels), len(cycle)
-    txns = [graph.pairs[vertex].completion for vertex in cycle]
-    subject = f"these {count} transactions have" if count > 1 else "this transaction has"
-    steps: list[tuple[str, str]] = []
-    for number, label in enumerate(labels):
-        after = (number + 1) % count
-        words = _explain_edge(graph, cycle[number], cycle[after], label, number + 1, after + 1)
-        words = f"T{number + 1} comes before T{after + 1}, since {words}."
-        steps.append((EDGE_NAMES[label], words))
-    lines = [
-        f"{type}: {subject} no possible order.",
-        *_without_middle([f"  T{number} is {describe(op)}" for number, op in enumerate(txns, 1)]),
-        *_without_middle([f"  {number}. {words}" for number, (_, words) in enumerate(steps, 1)]),
-        "  So T1 would come before itself, which is impossible.",
-    ]
-    return Anomaly(type, "\n".join(lines), txns, steps)
-
-
-def _explain_edge(
-    graph: Graph, vertex: int, other: int, label: int, number: int, after: int
-) -> str:
-    """Explains an edge, from transaction `number` of a cycle to `after`."""
-    (a, _), (b, invocation) = graph.pairs[vertex], graph.pairs[other]
-    if label == PROCESS:
-        return f"process {a.process} ran T{number} before T{after}"
-    if label == REALTIME:
-        return f"T{number} ended (event {a.index}) before T{after} began (event {invocation.index})"
-    key, version, written, unread = graph.why[vertex, other, label]
-    name, value = show(key), show(version)
-    if label == WR and a is b:
-        return f"T{number} read {value} in key {name} before it wrote this value"
-    if label == WR:
-        return f"T{after} read {value} in key {name}, which T{number} wrote"
-    words = f"T{number} read key {name} before any write, and T{after} wrote {show(written)}"
-    if version is not None:
-        verb = "wrote" if label == WW else "read"
-        words = (
-            f"T{number} {verb} {value} in key {name}, and T{after} wrote the next value, "
-            f"{show(written)}"
-        )
-    if unread:
-        words += " (no read shows this write, so it comes after all that are read)"
-    return words
-
-
-def _without_middle(lines: list[str]) -> list[str]:
-    if len(lines) <= MAX_CYCLE_STEPS_SHOWN:
-        return lines
-    half = MAX_CYCLE_STEPS_SHOWN // 2
-    return [*lines[:half], f"  ... {len(lines) - 2 * half} more ...", *lines[-half:]]
-
-
-def _existence_anomaly(model: str, vertices: list[int]) -> Anomaly:
-    type = _existence_type(model)
-    kinds = [name for reason, name in EDGE_NAMES.items() if CYCLE_EDGES[model] & reason]
-    after = ", each of which an rw edge may follow," if cycles.allows_rw(model) else ""
-    words = (
-        f"{type}: the edges {' '.join(kinds)}{after} form a cycle among the transactions with "
-        f"the indices {show(vertices)}. So the history is not {model}."
+    accesses = [*map(graph.why.get, zip(cycle, [*cycle[1:], cycle[0]], labels, strict=True))]
+    return reason(
+        "dependency-cycle",
+        *(graph.pairs[vertex].completion for vertex in cycle),
+        keys=[access.key for access in accesses if access],
+        values=[value for access in accesses if access for value in (access.version, access.after)],
+        type=cycles.type_of(labels),
+        edges=[
+            [EDGE_NAMES[label], *(access or ())]
+            for label, access in zip(labels, accesses, strict=True)
+        ],
     )
-    return Anomaly(type, words)

@@ -46,27 +46,32 @@ from typing import Any
 
 from workbench.checkers.clojure import clojure_sorted
 from workbench.checkers.cycles import WR, Access, Graph
-from workbench.checkers.elle import EMPTY_GRAPH, Anomaly, cycle_anomalies, link_realtime
+from workbench.checkers.elle import (
+    EMPTY_GRAPH,
+    by_anomaly_type,
+    cycle_anomalies,
+    link_realtime,
+)
 from workbench.checkers.kafka_log import Event, History, Key, Payload
 from workbench.clock import SECOND
 from workbench.model.edn import Keyword, identity, keyed
 from workbench.model.finding import Finding
 from workbench.model.history import Op, Pair, clients, show
-from workbench.model.verdict import Verdict, missing, reason, type_change_note
+from workbench.model.verdict import Verdict, reason, type_change
 
 ALLOWED_ERRORS = {"int-send-skip"}
 REBALANCE_ERRORS = {"poll-skip", "nonmonotonic-poll"}  # allowed if clients subscribe to keys
-MISSING_DATA_ERRORS = {EMPTY_GRAPH, "lost-write", "unseen"}  # later polls could still clear these
 OFFSET_ERRORS = ("duplicate", "inconsistent-offsets")
 ASSIGN_OPERATIONS = ("assign", "subscribe")  # they choose the keys of a client's polls
 SLOW_POLL_SECONDS = 0.5  # slower polls may not reach the end of a log in time
 MAX_ERRORS_PER_TYPE = 32
+MAX_MESSAGES_LISTED = 5  # in a finding
 
 
 def check(ops: Sequence[Op]) -> Verdict:
     history = ErrorSearch(clients(ops))
     if unsent := history.find_unsent_messages():
-        return Verdict.of(None, {"error": unsent.text}, [unsent])
+        return Verdict.of(None, {"error": unsent}, [unsent])
     errors = history.errors()
     types = sorted(errors)
     subscribes = any(op.f == "subscribe" for op in ops)
@@ -74,44 +79,36 @@ def check(ops: Sequence[Op]) -> Verdict:
     bad = [type for type in types if type not in allowed]
     # A message at several offsets has no place in the order, so other errors may only follow.
     causes = [type for type in bad if "duplicate" not in errors or type in OFFSET_ERRORS]
-    groups = [errors[type] for type in causes if not type.endswith("-cycle-exists")]
-    first = [group[0] for group in groups]  # one error of each type, then the others
-    others = [case for group in groups for case in group[1:]]
-    why = []
-    for case in [*first, *others]:
-        make_finding = missing if case.type in MISSING_DATA_ERRORS else reason
-        why.append(make_finding(case.words, *case.events))
+    why = [error for type in causes for error in errors[type] if error.code != "cycle-exists"]
     valid: bool | None = not bad
     if not history.ops:
-        valid, why = None, [reason("There are no operations, so there is nothing to judge.")]
+        valid, why = None, [reason("inconclusive", case="no-operations")]
     entries: dict[str, Any] = {
         "bad-error-types": [Keyword(type) for type in bad],
         "error-types": [Keyword(type) for type in types],
     }
     for type, group in errors.items():
-        examples = [case.words for case in group[:MAX_ERRORS_PER_TYPE]]
-        entries[type] = keyed({"count": len(group), "errs": examples})
+        entries[type] = keyed({"count": len(group), "errs": group[:MAX_ERRORS_PER_TYPE]})
     return Verdict.of(valid, entries, why)
 
 
 class ErrorSearch(History):
     """Searches a history for errors. Each search is a method that yields its errors."""
 
-    def errors(self) -> dict[str, list[Anomaly]]:
-        by_type: dict[str, list[Anomaly]] = defaultdict(list)
-        for anomaly in chain(
-            self._offset_errors(),
-            self._aborted_reads(),
-            self._precommitted_reads(),
-            self._lost_writes(),
-            self._unseen(),
-            self._order_errors(),
-            self._cycles(),
-        ):
-            by_type[anomaly.type].append(anomaly)
-        return dict(by_type)
+    def errors(self) -> dict[str, list[Finding]]:
+        return by_anomaly_type(
+            chain(
+                self._offset_errors(),
+                self._aborted_reads(),
+                self._precommitted_reads(),
+                self._lost_writes(),
+                self._unseen(),
+                self._order_errors(),
+                self._cycles(),
+            )
+        )
 
-    def _offset_errors(self) -> Iterator[Anomaly]:
+    def _offset_errors(self) -> Iterator[Finding]:
         """Finds offsets with several messages, and messages at several offsets."""
         for key, log in self.logs.items():
             places: dict[Payload, list[int]] = defaultdict(list)
@@ -120,19 +117,17 @@ class ErrorSearch(History):
                 for message in messages:
                     places[message].append(offset)
                 if len(messages) > 1:
-                    (message, event), (rival, later) = [*messages.items()][:2]
-                    words = f"offset {offset} of key {show(key)} has message {show(message)} in "
-                    words += f"{event}, but message {show(rival)} in {later}."
-                    yield error("inconsistent-offsets", words, event, later)
+                    values = [*messages][:2]
+                    ops = [messages[message].op for message in values]
+                    yield reason(
+                        "inconsistent-offsets", *ops, keys=[key], values=values, offset=offset
+                    )
             for message, offsets in places.items():
                 if len(offsets) > 1:
-                    first, second = offsets[:2]
-                    event, later = log.offsets[first][message], log.offsets[second][message]
-                    words = f"message {show(message)} of key {show(key)} is at offset {first} in "
-                    words += f"{event}, but at offset {second} in {later}."
-                    yield error("duplicate", words, event, later)
+                    ops = [log.offsets[offset][message].op for offset in offsets[:2]]
+                    yield reason("duplicate", *ops, keys=[key], values=[message], offsets=offsets)
 
-    def _aborted_reads(self) -> Iterator[Anomaly]:
+    def _aborted_reads(self) -> Iterator[Finding]:
         failures = [event for event in self.completions if event.op.type == "fail"]
         failed = {name for event in failures for name in event.sends()}
         for event in self.completions:
@@ -140,22 +135,19 @@ class ErrorSearch(History):
                 continue
             for key, message in event.polls():
                 if (key, message) in failed:
-                    writer = self.sender[key, message]
-                    words = (
-                        f"{event} shows message {show(message)} of key {show(key)}, but {writer} "
-                        "failed."
+                    ops = event.op, self.sender[key, message].op
+                    yield reason(
+                        "aborted-read", *ops, keys=[key], values=[message], type="G1a", case="poll"
                     )
-                    yield error("G1a", words, event, writer)
 
-    def _precommitted_reads(self) -> Iterator[Anomaly]:
+    def _precommitted_reads(self) -> Iterator[Finding]:
         for event in self.events:
             precommitted = set(event.polls()).intersection(event.sends())
             if precommitted:
-                message = next(name[1] for name in event.sends() if name in precommitted)
-                words = f"{event} polls its own message {show(message)}, not yet committed."
-                yield error("precommitted-read", words, event)
+                key, message = next(name for name in event.sends() if name in precommitted)
+                yield reason("precommitted-read", event.op, keys=[key], values=[message])
 
-    def _lost_writes(self) -> Iterator[Anomaly]:
+    def _lost_writes(self) -> Iterator[Finding]:
         for key, seen in self.seen.items():
             log, bound = self.logs[key], self._last_polled_position(key)
             for message, place in log.last_position.items():
@@ -163,19 +155,15 @@ class ErrorSearch(History):
                 is_kept = place > bound or message in seen
                 if is_kept or writer is None or not self.took_effect(writer):
                     continue
-                words = (
-                    f"message {show(message)} of key {show(key)} is lost: {writer} put it at "
-                    f"offset {log.first_offset(message)}, and no poll shows it, though polls "
-                    f"reach offset {log.offset_at[bound]}."
-                )
-                yield error("lost-write", words, writer)
+                offsets = [log.first_offset(message), log.offset_at[bound]]
+                yield reason("lost-write", writer.op, keys=[key], values=[message], offsets=offsets)
 
     def _last_polled_position(self, key: Key) -> int:
         """Returns the highest position that ok polls show; -1 if there is none."""
         first = self.logs[key].first_position
         return max((first.get(message, -1) for message in self.seen.get(key, ())), default=-1)
 
-    def _unseen(self) -> Iterator[Anomaly]:
+    def _unseen(self) -> Iterator[Finding]:
         """Finds the acknowledged sends that no ok poll shows.
 
         A bug of Jepsen's is repeated here, so that the verdicts agree: if the last ok
@@ -191,24 +179,22 @@ class ErrorSearch(History):
         for event in acknowledged[-1:]:
             new_keys = event.polled.keys() - event.sent - earlier_keys
             unseen |= {key: self.seen[key] for key in new_keys}
-        keys = sorted((key for key, messages in unseen.items() if messages), key=show)
-        messages = {key: clojure_sorted(unseen[key]) for key in keys}
-        for key in keys:
-            log, reach, first = self.logs[key], self._last_polled_position(key), messages[key][0]
-            fault = "acknowledged, but never polled"
-            if first in self.seen.get(key, ()):  # the bug of Jepsen's, see above
-                fault = "polled, but not acknowledged"
-            words = f"{fault}: {abbreviate(messages[key])} of key {show(key)}."
+        latencies = (event.op.time - event.invocation.time for event in acknowledged)
+        slowest = max(latencies, default=0)
+        for key in sorted((key for key, messages in unseen.items() if messages), key=show):
+            messages = clojure_sorted(unseen[key])
+            log, reach, first = self.logs[key], self._last_polled_position(key), messages[0]
+            # "unacknowledged" is Jepsen's bug, see above.
+            case = "unacknowledged" if first in self.seen.get(key, ()) else "unpolled"
+            finding = reason("unseen", keys=[key], case=case, **_listed(messages))
             if -1 < reach < log.first_position.get(first, -1):
-                words += f" Message {show(first)} is at offset {log.first_offset(first)}, and "
-                words += f"the polls reach only offset {log.offset_at[reach]}."
-                latencies = (event.op.time - event.invocation.time for event in acknowledged)
-                slowest = max(latencies) / SECOND
-                if slowest > SLOW_POLL_SECONDS:
-                    words += f" The slowest operation took {slowest:.1f} s."
-            yield error("unseen", words)
+                finding = finding.with_details(
+                    offsets=[log.first_offset(first), log.offset_at[reach]],
+                    slowest=slowest if slowest > SLOW_POLL_SECONDS * SECOND else None,
+                )
+            yield finding
 
-    def _order_errors(self) -> Iterator[Anomaly]:
+    def _order_errors(self) -> Iterator[Finding]:
         """Finds skips and steps back, within an operation and from one to the next."""
         for events, f, key, before, after in self._consecutive_messages():
             log = self.logs[key]
@@ -216,16 +202,15 @@ class ErrorSearch(History):
             scope = "int-" if len(events) == 1 else ""
             if delta == 1 or (delta > 1 and f"{scope}{f}" == "send"):
                 continue  # others may send in between
-            words = (
-                f"{events[0]} {f}s message {show(before)} of key {show(key)} at offset "
-                f"{log.offset(before)}, and {'' if scope else f'{events[1]} '}goes on with "
-                f"{show(after)} at offset {log.offset(after)}"
+            yield reason(
+                "skipped-messages" if delta > 1 else "nonmonotonic-offsets",
+                *(event.op for event in events),
+                keys=[key],
+                type=f"{scope}{f}-skip" if delta > 1 else f"{scope}nonmonotonic-{f}",
+                case="one-operation" if scope else "two-operations",
+                offsets=[log.offset(before), log.offset(after)],
+                **_listed(log.between(before, after) if delta > 1 else [], before, after),
             )
-            if delta > 1:
-                words += f"; it skips {abbreviate(log.between(before, after))}."
-                yield error(f"{scope}{f}-skip", words, *events)
-            else:
-                yield error(f"{scope}nonmonotonic-{f}", f"{words}.", *events)
 
     def _consecutive_messages(self) -> Iterator[tuple[list[Event], str, Key, Payload, Payload]]:
         """Yields each two messages that a process polls, or sends, one after the other.
@@ -262,7 +247,7 @@ class ErrorSearch(History):
                 if op.type == "ok" or f == "send":
                     last[key] = event
 
-    def _cycles(self) -> Iterator[Anomaly]:
+    def _cycles(self) -> Iterator[Finding]:
         """Finds cycles of two relations: a poll shows a send; one ended before another began."""
         graph = Graph((Pair(event.op, event.invocation) for event in self.completions), [WR])
         for (key, message), events in self.pollers.items():
@@ -271,8 +256,7 @@ class ErrorSearch(History):
                     graph.link(writer.op.index, event.op.index, WR, Access(key, message))
         link_realtime(graph, (event.op for event in self.events))
         if graph.empty and self.ops:
-            words = "no two sends or polls are related by time or by a message: too few to judge."
-            yield error(EMPTY_GRAPH, words)
+            yield reason(EMPTY_GRAPH, case="kafka")
         yield from cycle_anomalies(graph)
 
     def find_unsent_messages(self) -> Finding | None:
@@ -281,19 +265,18 @@ class ErrorSearch(History):
         if not unsent:
             return None
         key, message = unsent[0]
-        event = self.pollers[key, message][0]
         return reason(
-            f"{event} shows message {show(message)} of key {show(key)}, "
-            f"but nobody sent it{type_change_note(message, self.invoked, key)} (such messages: "
-            f"{len(unsent):,} of {len(self.pollers):,}).",
-            event.op,
+            "garbage-read",
+            self.pollers[key, message][0].op,
+            keys=[key],
+            values=[message],
+            count=len(unsent),
+            case="poll",
+            **type_change(message, self.invoked, key),
         )
 
 
-def error(type: str, words: str, *events: Event) -> Anomaly:
-    return Anomaly(type, f"{type}: {words}", [event.op for event in events])
-
-
-def abbreviate(messages: Sequence[Payload]) -> str:
-    text = ", ".join(map(show, messages[:5]))
-    return f"{text}, ..." if len(messages) > 5 else text
+def _listed(messages: Sequence[Payload], *others: Payload) -> dict[str, Any]:
+    """Returns the fields of a finding that lists messages. Its values begin with `others`."""
+    listed = messages[:MAX_MESSAGES_LISTED]
+    return {"values": [*others, *listed], "listed": listed, "more": len(messages) > len(listed)}

@@ -10,7 +10,6 @@ from typing import Any
 from workbench.checkers.clojure import set_order_key
 from workbench.model.edn import Keyword, identity
 from workbench.model.history import HistoryError, Op, paired, show
-from workbench.model.verdict import at
 
 OPERATIONS_WITH_MICRO_OPS = ("send", "poll", "txn")
 
@@ -27,9 +26,6 @@ class Event:
     invocation: Op  # the invocation of a completion, or the invocation itself
     sent: Payloads
     polled: Payloads
-
-    def __str__(self) -> str:
-        return f"process {self.op.process}'s {self.op.f} {at(self.op)}"
 
     def sends(self) -> Iterator[tuple[Key, Payload]]:
         return ((key, message) for key, pairs in self.sent.items() for _, message in pairs)

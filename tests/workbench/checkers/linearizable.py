@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from workbench.checkers import drawing
 from workbench.checkers.register import (
     DEFAULT_ASSUMPTIONS,
     Analysis,
@@ -20,12 +19,6 @@ from workbench.model.finding import Finding
 from workbench.model.history import Op, Operation, by_key, operations, show
 from workbench.model.options import DEFAULT_BUDGET
 from workbench.model.verdict import UNKNOWN, Results, Verdict, merge
-
-MAELSTROM_IGNORES_NOTE = ". The real Maelstrom's checker ignores errors 20 and 22, and reads of nil"
-LENIENT_NOTE = (
-    '.\nThe real Maelstrom ignores "key does not exist" (error 20) and misses this; --lenient '
-    "gives its verdict."
-)
 
 
 def check(
@@ -41,28 +34,26 @@ def check(
     """
     analyses: dict[Any, Analysis] = {}
     findings: list[Finding] = []
-    files: dict[str, str] = {}
-    lenient_note = LENIENT_NOTE
+    files: dict[str, Analysis] = {}
     for key, events in by_key(ops).items():
-        name = "the register" if key is None else f"key {show(key)}"
-        analysis = strictest = analyse(events, budget, assumptions, name)
-        note = ""
-        if strictest.valid is False:
-            knossos = replace(assumptions, evidence=Evidence.KNOSSOS)
-            analysis = analyse(events, budget, knossos, name)
+        keys = [] if key is None else [key]
+        analysis = strictest = analyse(events, budget, assumptions)
+        needs_error_20 = False
+        if strictest.valid is False and strictest.finding:
+            analysis = analyse(events, budget, replace(assumptions, evidence=Evidence.KNOSSOS))
             if analysis.valid is not False and not lenient:
                 not_found = replace(assumptions, evidence=Evidence.NOT_FOUND)
-                analysis = analyse(events, budget, not_found, name)
-                if analysis.valid is False:
-                    note, lenient_note = lenient_note, ""  # once is enough
+                analysis = analyse(events, budget, not_found)
+                needs_error_20 = analysis.valid is False
             if analysis.valid is not False:
-                findings.append(_finding(strictest, "warning", MAELSTROM_IGNORES_NOTE))
+                finding = strictest.finding.with_details(knossos_accepts=True)
+                findings.append(replace(finding, severity="warning", keys=keys))
         analyses[key] = analysis
-        if analysis.valid is not True:
-            findings.append(_finding(analysis, "reason", note))
+        if analysis.finding:
+            finding = analysis.finding.with_details(needs_error_20=needs_error_20)
+            findings.append(replace(finding, keys=keys))
         if analysis.valid is False:
-            svg = drawing.orders(name, operations(events), analysis)
-            files[f"independent/{show(key)}/linear.svg"] = svg
+            files[f"independent/{show(key)}/linear.svg"] = replace(analysis, finding=findings[-1])
     entries = {
         "results": {key: _key_results(analysis) for key, analysis in analyses.items()},
         "failures": [key for key, analysis in analyses.items() if analysis.valid is False],
@@ -70,11 +61,6 @@ def check(
     findings.sort(key=lambda finding: not finding.operations)  # invalid keys before unknown ones
     valid = merge(analysis.valid for analysis in analyses.values())
     return Verdict.of(valid, entries, findings, files)
-
-
-def _finding(analysis: Analysis, severity: str, more: str = "") -> Finding:
-    indices = tuple(operation.start_index for operation in analysis.witnesses)
-    return Finding(analysis.why + more, severity=severity, operations=indices, is_safety=True)
 
 
 def _key_results(analysis: Analysis) -> Results:
@@ -91,8 +77,8 @@ def _key_results(analysis: Analysis) -> Results:
         for config in analysis.configs
     )
     linearizable: dict[str, Any] = {"valid?": valid, "configs": configs}
-    if analysis.valid is False:
-        linearizable["op"] = _op_map(analysis.witnesses[0])
+    if analysis.failed:
+        linearizable["op"] = _op_map(analysis.failed)
     else:
         linearizable["final-paths"] = List()
     timeline = keyed({"valid?": True})

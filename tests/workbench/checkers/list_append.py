@@ -33,17 +33,16 @@ from typing import Any
 from workbench.checkers.clojure import in_hash_set_order
 from workbench.checkers.cycles import RW, WR, WW, Graph
 from workbench.checkers.elle import (
-    Anomaly,
     Evidence,
     Versions,
-    anomaly,
     decide,
     non_cycle_anomalies,
 )
 from workbench.checkers.transactions import Transactions, Txn, show, transactions
 from workbench.model.edn import Symbol
+from workbench.model.finding import Finding
 from workbench.model.history import HistoryError, Op, Pair
-from workbench.model.verdict import Verdict, type_change_note
+from workbench.model.verdict import Verdict, reason, type_change
 
 Key = Any
 Element = Any
@@ -54,13 +53,14 @@ def check(ops: Sequence[Op], models: Sequence[str] = ("strict-serializable",)) -
     return decide(ops, analyse, models)
 
 
-def analyse(ops: Sequence[Op]) -> Evidence:
-    """Finds the edges of the graph, and all anomalies without a cycle."""
+def analyse(ops: Sequence[Op]) -> Evidence | Finding:
+    """Builds the dependency graph, and finds the anomalies that need no cycle."""
     history = transactions(ops, ("r", "append"))
     _verify_unique_appends(history)
     reads = _distinct_reads(history)
     orders = {key: list(dict.fromkeys(lists[-1])) for key, lists in reads.items()}
-    _verify_appended(history, orders)
+    if garbage := _garbage_read(history, orders):
+        return garbage
     graph = Graph((Pair(txn.op, txn.invocation) for txn in history.possible), (WW, WR, RW))
     _versions(history, orders).link(graph)
     anomalies = [
@@ -82,7 +82,7 @@ def _verify_unique_appends(history: Transactions) -> None:
                 if (mop.key, mop.value) in appended:
                     raise HistoryError(
                         f"{show(mop.value)} is appended to key {show(mop.key)} more than once, "
-                        f"the last time at index {txn.op.index}; so its place says nothing"
+                        f"most recently at index {txn.op.index}, but appended values must be unique"
                     )
                 appended.add((mop.key, mop.value))
 
@@ -109,20 +109,19 @@ def _distinct_reads(history: Transactions) -> dict[Key, list[List]]:
     return reads
 
 
-def _verify_appended(history: Transactions, orders: dict[Key, list[Element]]) -> None:
-    """Raises HistoryError if a read shows an element that no transaction appended.
+def _garbage_read(history: Transactions, orders: dict[Key, list[Element]]) -> Finding | None:
+    """Finds an element in a key's version order that no transaction appended.
 
-    Elle asserts this, too (elle.list-append/dirty-update-cases). The order of the other appends is
-    then not certain.
+    Such a history cannot be checked, because the order of the other appends is uncertain. Elle
+    asserts the same (elle.list-append/dirty-update-cases).
     """
     appended = history.writers(history.events, "append")
     for key, order in orders.items():
         for element in order:
             if (key, element) not in appended:
-                raise HistoryError(
-                    f"a read of key {show(key)} shows {show(element)}, which no transaction "
-                    f"appended{type_change_note(element, appended, key)}"
-                )
+                change = type_change(element, appended, key)
+                return reason("garbage-read", keys=[key], values=[element], case="list", **change)
+    return None
 
 
 def _versions(history: Transactions, orders: dict[Key, list[Element]]) -> Versions:
@@ -149,7 +148,7 @@ def _versions(history: Transactions, orders: dict[Key, list[Element]]) -> Versio
 # Anomalies of a transaction
 
 
-def _internal(txn: Txn) -> Iterator[Anomaly]:
+def _internal(txn: Txn) -> Iterator[Finding]:
     """Yields the first read that contradicts the transaction's own reads and appends."""
     # For each key: is the whole list known, or only its end? And the list, or None for nil.
     state: dict[Key, tuple[bool, List | None]] = {}
@@ -164,54 +163,41 @@ def _internal(txn: Txn) -> Iterator[Anomaly]:
         observed = mop.value if whole else tail
         if value is not None and observed != value:
             expected = list(value) if whole else [Symbol("..."), *value]
-            words = (
-                f"T1 read {show(mop.value)} in key {show(mop.key)}; but after its own earlier "
-                f"reads and appends the list must be {show(expected)}."
-            )
-            yield anomaly("internal", words, txn)
+            yield reason("internal", txn.op, keys=[mop.key], values=[mop.value, expected])
             return
         state[mop.key] = True, mop.value
 
 
-def _future_read(txn: Txn) -> Iterator[Anomaly]:
+def _future_read(txn: Txn) -> Iterator[Finding]:
     """Yields the first read of an element that the transaction appends later."""
     elements_read: set[tuple[Key, Element]] = set()
     for mop in txn.mops:
         if mop.f == "r":
             elements_read.update((mop.key, element) for element in mop.value or ())
         elif (mop.key, mop.value) in elements_read:
-            words = (
-                f"T1 read {show(mop.value)} in key {show(mop.key)} before it appended this element."
-            )
-            yield anomaly("future-read", words, txn)
+            yield reason("future-read", txn.op, keys=[mop.key], values=[mop.value])
             return
 
 
 # Anomalies of a key
 
 
-def _duplicates(history: Transactions) -> Iterator[Anomaly]:
+def _duplicates(history: Transactions) -> Iterator[Finding]:
     for txn, mop in history.reads:
         if len({*(mop.value or ())}) < len(mop.value or ()):
-            words = f"T1 read {show(mop.value)} in key {show(mop.key)}; but each element is "
-            yield anomaly("duplicate-elements", f"{words}appended once.", txn)
+            yield reason("duplicate-elements", txn.op, keys=[mop.key], values=[mop.value])
 
 
-def _incompatible_orders(reads: dict[Key, list[List]]) -> Iterator[Anomaly]:
+def _incompatible_orders(reads: dict[Key, list[List]]) -> Iterator[Finding]:
     """Yields a pair of reads for each key whose reads are not versions of one list."""
     for key, lists in reads.items():
         for shorter, longer in pairwise(lists):
             if longer[: len(shorter)] != shorter:
-                words = (
-                    f"one transaction read {show(shorter)} in key {show(key)}, another one "
-                    f"{show(longer)}. Neither is the beginning of the other, so they are no "
-                    "versions of one list."
-                )
-                yield anomaly("incompatible-order", words)
+                yield reason("incompatible-order", keys=[key], values=[shorter, longer])
                 break
 
 
-def _dirty_updates(history: Transactions, orders: dict[Key, list[Element]]) -> Iterator[Anomaly]:
+def _dirty_updates(history: Transactions, orders: dict[Key, list[Element]]) -> Iterator[Finding]:
     """Yields each committed append that follows one of a failed transaction.
 
     Transactions of unknown outcome between the two are skipped.
@@ -231,9 +217,6 @@ def _dirty_updates(history: Transactions, orders: dict[Key, list[Element]]) -> I
                 failed, since = writer, [element]
             elif writer.ok:
                 if failed:
-                    words = (
-                        f"in key {show(key)}, T2 appended {show(element)} after an append of T1, "
-                        f"{show(since[0])}; but T1 failed, so its append must not be in the list."
-                    )
-                    yield anomaly("dirty-update", words, failed, writer)
+                    values = since[0], element
+                    yield reason("dirty-update", failed.op, writer.op, keys=[key], values=values)
                 failed, since = None, []

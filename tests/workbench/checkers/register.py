@@ -48,7 +48,8 @@ from enum import IntEnum
 from heapq import heappop, heappush
 from typing import Any
 
-from workbench.model.edn import identity
+from workbench.model.edn import Symbol, identity
+from workbench.model.finding import Finding
 from workbench.model.history import (
     MISMATCH_ERRORS,
     NOT_FOUND_ERRORS,
@@ -60,7 +61,7 @@ from workbench.model.history import (
     show,
 )
 from workbench.model.options import CAS_MISMATCH, CAS_NO_EFFECT, DEFAULT_BUDGET
-from workbench.model.verdict import at
+from workbench.model.verdict import reason
 
 MASK_BITS_PER_BUDGET_UNIT = 1024  # a configuration with long masks takes more of the budget
 MAX_FINAL_PATHS = 10
@@ -68,6 +69,7 @@ MAX_PATH_STEPS = 8
 
 ABSENT = 0  # the state of a register that was never written
 NULL = 1
+NO_VALUE = Symbol("absent")  # stands for ABSENT in steps and findings
 
 
 class Evidence(IntEnum):
@@ -94,12 +96,11 @@ DEFAULT_ASSUMPTIONS = Assumptions()
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One operation of a tried order."""
+    """An operation in a partial linearization, and the register's value before and after it."""
 
     operation: Operation
-    before: str  # the register's state before the step, as text
-    after: str  # the register's state after the step, as text
-    problem: str = ""  # why the step is impossible; "" if it is possible
+    before: Any
+    after: Any
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,9 +117,9 @@ class Analysis:
     """The verdict on one key."""
 
     valid: bool | None  # None if the budget ran out
-    why: str = ""  # the reason, if the history is invalid or unknown
-    # The operations that `why` names. The first is the operation that no order can place.
-    witnesses: Sequence[Operation] = ()
+    finding: Finding | None = None  # without the key; None if the history is valid
+    failed: Operation | None = None  # the operation that cannot be linearized
+    operations: Sequence[Operation] = ()  # all operations, if the history is invalid
     # The last steps of the longest orders. Each path ends with the impossible step.
     final_paths: Sequence[Sequence[Step]] = ()
     # The end of the order that was found or, in an invalid history, the ends of the longest orders.
@@ -144,13 +145,7 @@ class Rule:
 class Register:
     """The rules of a history's operations. The register's states are numbered."""
 
-    def __init__(
-        self,
-        ops: Sequence[Op],
-        name: str = "the register",
-        assumptions: Assumptions = DEFAULT_ASSUMPTIONS,
-    ) -> None:
-        self.name = name
+    def __init__(self, ops: Sequence[Op], assumptions: Assumptions = DEFAULT_ASSUMPTIONS) -> None:
         self.assumptions = assumptions
         self._cas_fails_on_mismatch = assumptions.failed_cas == CAS_MISMATCH
         self._numbers: dict[Hashable, int] = {None: NULL}
@@ -159,11 +154,9 @@ class Register:
         self.initial = ABSENT if initial is None else self._state(initial)
         self.known: list[Rule] = []  # operations with a completion, ordered by completion
         self.unknown: list[Rule] = []  # operations without one, ordered by invocation
-        self.failed: list[Operation] = []
-        for operation in operations(ops):
+        self.operations = operations(ops)
+        for operation in self.operations:
             rule = self._rule(operation)
-            if operation.type == "fail":
-                self.failed.append(operation)
             if rule and operation.end_index is not None:
                 self.known.append(rule)
             elif rule:
@@ -218,29 +211,6 @@ class Register:
             return Rule(operation, self._states_showing(operation.value[0]), None, negated=True)
         return None
 
-    def describe_conflict(self, rule: Rule, held: str) -> str:
-        """Says how an operation contradicts the register's state."""
-        operation = rule.operation
-        if rule.negated:
-            outcome = f"{operation} failed"
-        elif operation.type == "fail":
-            outcome = f"{operation.f} found nothing"
-        elif operation.f == "read":
-            outcome = f"read found {show(operation.value)}"
-        else:
-            outcome = f"{operation} succeeded"
-        return f"{outcome}, but {self.name} {held}"
-
-    def describe_state(self, state: int) -> str:
-        """Describes a state: `held 2` or `was absent`."""
-        return "was absent" if state == ABSENT else f"held {self.show(state)}"
-
-    def describe_origin(self, link: Link) -> str:
-        """Names the last operation of a tried order that changed the register, and its time."""
-        if operation := _last_change(link):
-            return f"written by process {operation.process}, {at(operation)}"
-        return "nothing was written before" if self.initial == ABSENT else "its initial value"
-
     def failed_write_of(self, operation: Operation) -> Operation | None:
         """Returns a failed write that is the only source of the value that an operation found."""
         if operation.type != "ok" or operation.f == "write":
@@ -248,7 +218,7 @@ class Register:
         value = identity(operation.value[0] if operation.f == "cas" else operation.value)
         if self._numbers.get(value) in {rule.next_state for rule in (*self.known, *self.unknown)}:
             return None
-        for failed in self.failed:
+        for failed in (op for op in self.operations if op.type == "fail"):
             code = error_code(failed.error)
             if failed.f == "cas" and code in {None, *NOT_FOUND_ERRORS, *MISMATCH_ERRORS}:
                 continue  # this cas found another value, so it wrote nothing
@@ -258,9 +228,27 @@ class Register:
                 return failed
         return None
 
-    def show(self, state: int) -> str:
-        """Shows a state as text, shortened."""
-        return "absent" if state == ABSENT else show(self.values[state])
+    def proves_stale(self, write: Operation, read: Rule) -> bool:
+        """Whether `write` definitely replaced the value of a read before the read began.
+
+        The register must have held the value, and every write that could have supplied it must have
+        completed before `write` began.
+        """
+        sources = [
+            rule.operation.end_index or math.inf
+            for rule in (*self.known, *self.unknown)
+            if rule.next_state is not None
+            and read.allows(rule.next_state)
+            and rule.operation.start_index < (read.operation.end_index or 0)
+        ]
+        return (
+            (bool(sources) or read.allows(self.initial))
+            and max(sources, default=-1) < write.start_index
+            and (write.end_index or math.inf) < read.operation.start_index
+        )
+
+    def value(self, state: int) -> Any:
+        return NO_VALUE if state == ABSENT else self.values[state]
 
 
 # A link of a tried order: the previous link, the rules placed in this one, the state after it. The
@@ -273,28 +261,22 @@ def analyse(
     ops: Sequence[Op],
     budget: int = DEFAULT_BUDGET,
     assumptions: Assumptions = DEFAULT_ASSUMPTIONS,
-    name: str = "the register",
 ) -> Analysis:
     """Searches for a linearizable order of the events of one key.
 
-    The events' values must not contain the key. `name` stands for the register in the verdict.
-    The verdict is unknown after `budget` configurations. Raises HistoryError for events other than
-    those of a cas register.
+    The events' values must not contain the key. The verdict is unknown after `budget`
+    configurations. Raises HistoryError for events other than those of a cas register.
 
     A short depth-first search finds the order of most valid histories. If it fails, a breadth-first
     search follows, which exhausts invalid histories soonest.
     """
-    register = Register(ops, name, assumptions)
+    register = Register(ops, assumptions)
     share = min(budget, 50_000 + 2 * len(register.known))
     analysis = None
     if candidates := _candidates(register.known, 10 * budget):
         analysis = _search(register, candidates, share, depth_first=True)
         analysis = analysis or _search(register, candidates, budget - share, depth_first=False)
-    return analysis or Analysis(
-        None,
-        f"{name} has no verdict: too many operations were concurrent for the budget of {budget:,} "
-        "configurations; a larger `maelstrom check --budget` tries more, and takes more memory",
-    )
+    return analysis or Analysis(None, reason("inconclusive", case="over-budget", budget=budget))
 
 
 def _search(
@@ -332,7 +314,7 @@ def _search(
             dead_ends.setdefault(level, {}).setdefault(state, link)
             steps = _successors(register, candidates[level], step)
     deepest = max(dead_ends)
-    return _explain_failure(register, register.known[deepest], dead_ends[deepest])
+    return _invalid(register, register.known[deepest], dead_ends[deepest])
 
 
 def _observe(
@@ -379,46 +361,69 @@ def _successors(
             yield level, mask | bit, rule.next_state, used, (link, [rule], rule.next_state)
 
 
-def _explain_failure(register: Register, failed: Rule, dead_ends: dict[int, Link]) -> Analysis:
-    """Builds the verdict on a history in which `failed` contradicts every reached state."""
+def _invalid(register: Register, failed: Rule, dead_ends: dict[int, Link]) -> Analysis:
+    """Builds the analysis of a history in which `failed` contradicts every reachable state."""
     operation = failed.operation
-    ends = sorted(
-        dead_ends.items(), key=lambda end: (_is_open(_last_change(end[1])), register.show(end[0]))
+    links = sorted(
+        dead_ends.values(),
+        key=lambda link: (_is_open(_last_change(link)), show(register.value(link[2]))),
     )[:MAX_FINAL_PATHS]
-    writes = [_last_change(link) for _, link in ends[:2]]
-    observers = [_earlier_observer(link, operation) for _, link in ends[:2]]
-    held = [
-        f"{register.describe_state(state)}: {register.describe_origin(link)}"
-        for state, link in ends[:2]
+    held = [register.value(state) for _, _, state in links]
+    paths = [
+        [*_last_steps(register, link), Step(operation, value, value)]
+        for link, value in zip(links, held, strict=True)
     ]
-    held = [
-        f"{text}, and found by process {observer.process}, {at(observer)}" if observer else text
-        for text, observer in zip(held, observers, strict=True)
-    ]
-    if len(ends) == 2:
-        held[1] = f"or {held[1]}"
-    elif len(ends) > 2 and _is_open(_last_change(ends[1][1])):
-        count = register.unknown_until[register.known.index(failed)]
-        held[1] = f"or another value, since {count:,} writes had an unknown outcome"
-        writes.pop()
-        observers.pop()
-    elif len(ends) > 2:
-        values = [register.show(state) for state, _ in ends]
-        held = [f"held {', '.join(values[:-1])} or {values[-1]}"]
-        writes, observers = [], []
-    why = f"process {operation.process}'s {register.describe_conflict(failed, ', '.join(held))}"
-    why += f"; the {operation.f} was {at(operation)}"
-    if failed_write := register.failed_write_of(operation):
-        why += f"; process {failed_write.process}'s {failed_write}, {at(failed_write)}, had "
-        why += "failed: if it may have happened, it must end as :info, as it does after error 13"
-    paths = []
-    for state, link in ends:
-        text = register.show(state)
-        problem = register.describe_conflict(failed, register.describe_state(state))
-        paths.append([*_last_steps(register, link), Step(operation, text, text, problem)])
-    witnesses = [op for op in (operation, *writes, *observers, failed_write) if op]
-    configs = [_final_config(register, link, operation.end_index or 0) for _, link in ends]
-    return Analysis(False, why, witnesses, paths, configs)
+    configs = [_final_config(register, link, operation.end_index or 0) for link in links]
+    finding = _stale_read(register, failed, links) or _contradiction(register, failed, links)
+    return Analysis(False, finding, operation, register.operations, paths, configs)
+
+
+def _stale_read(register: Register, failed: Rule, links: Sequence[Link]) -> Finding | None:
+    """Returns a finding if `failed` is a read whose value had definitely been replaced."""
+    read = failed.operation
+    for link in links:
+        write = _last_change(link)
+        if read.f == "read" and write and register.proves_stale(write, failed):
+            return Finding(
+                "stale-read",
+                values=[read.value, register.value(link[2])],
+                operations=[read.start_index, write.start_index],
+                details={"case": "absent"} if read.type == "fail" else {},
+            )
+    return None
+
+
+def _contradiction(register: Register, failed: Rule, links: Sequence[Link]) -> Finding:
+    """Returns a finding with the values that the register could have held instead.
+
+    Its "states" are [value, index of the write, index of an operation that observed the write].
+    Writes are named only if there are at most two values, or one besides those of writes with an
+    unknown outcome. "unknown_writes" counts the latter.
+    """
+    operation, unknown_writes = failed.operation, None
+    if len(links) > 2 and _is_open(_last_change(links[1])):
+        links, unknown_writes = links[:1], register.unknown_until[register.known.index(failed)]
+    states = []
+    for link in links:
+        origin = _last_change(link), _earlier_observer(link, operation)
+        indices = [op.start_index for op in origin if op and len(links) <= 2]
+        states.append([register.value(link[2]), *indices])
+    failed_write = register.failed_write_of(operation)
+    witnesses = [index for _, *indices in states for index in indices]
+    witnesses += [failed_write.start_index] if failed_write else []
+    arguments = operation.value if operation.f == "cas" else [operation.value]
+    case = "mismatch" if failed.negated else "absent" if operation.type == "fail" else operation.f
+    return Finding(
+        "non-linearizable",
+        values=[*arguments, *(value for value, *_ in states)],
+        operations=[operation.start_index, *witnesses],
+        details={
+            "case": case,
+            "states": states,
+            "unknown_writes": unknown_writes,
+            "failed_write": failed_write and failed_write.start_index,
+        },
+    )
 
 
 def _final_config(register: Register, last: Link, end_index: float) -> FinalConfig:
@@ -495,7 +500,7 @@ def _last_steps(register: Register, link: Link | None) -> list[Step]:
     steps: list[Step] = []
     while link and len(steps) < MAX_PATH_STEPS:
         previous, rules, state = link
-        before = register.show(previous[2]) if previous else ""  # the first link has no rules
-        steps += [Step(rule.operation, before, register.show(state)) for rule in reversed(rules)]
+        before = register.value(previous[2]) if previous else None  # the first link has no rules
+        steps += [Step(rule.operation, before, register.value(state)) for rule in reversed(rules)]
         link = previous
     return steps[:MAX_PATH_STEPS][::-1]

@@ -43,17 +43,15 @@ from typing import Any
 
 from workbench.checkers.cycles import RW, WR, WW, Graph, components
 from workbench.checkers.elle import (
-    Anomaly,
     Evidence,
     Versions,
-    anomaly,
     decide,
     non_cycle_anomalies,
 )
 from workbench.checkers.transactions import Transactions, Txn, external_mops, show, transactions
 from workbench.model.finding import Finding
 from workbench.model.history import HistoryError, Op, Pair
-from workbench.model.verdict import Verdict, at, type_change_note, warning
+from workbench.model.verdict import Verdict, reason, type_change, warning
 
 Key = Any
 Value = Any
@@ -79,10 +77,12 @@ def analyse(ops: Sequence[Op]) -> Evidence:
         *cyclic,
     ]
     warnings = [*_always_nil(history), *_nil_then_value(history)]
-    return Evidence(graph, anomalies, warnings, _garbage_reads(history), [*_stale_reads(history)])
+    return Evidence(
+        graph, anomalies, warnings, [*_garbage_reads(history)], [*_stale_reads(history)]
+    )
 
 
-def _versions(history: Transactions) -> tuple[Versions, list[Anomaly]]:
+def _versions(history: Transactions) -> tuple[Versions, list[Finding]]:
     """Returns the known versions, and the keys whose versions have no possible order.
 
     If there are such keys, the rule that writes follow reads is dropped for all keys.
@@ -106,8 +106,8 @@ def _versions(history: Transactions) -> tuple[Versions, list[Anomaly]]:
     for (key, value), writers in versions.writers.items():
         if len(writers) > 1 and (key, value) in versions.readers:
             raise HistoryError(
-                f"{len(writers)} transactions wrote {show(value)} to key {show(key)}, so a read of "
-                "it does not tell its writer"
+                f"{len(writers)} transactions wrote {show(value)} to key {show(key)}, so reads of "
+                "that value are ambiguous"
             )
     cyclic = list(_cyclic_versions(successions))
     if not cyclic:
@@ -116,7 +116,7 @@ def _versions(history: Transactions) -> tuple[Versions, list[Anomaly]]:
     return versions, cyclic
 
 
-def _cyclic_versions(successions: Iterable[tuple[Key, Value, Value]]) -> Iterator[Anomaly]:
+def _cyclic_versions(successions: Iterable[tuple[Key, Value, Value]]) -> Iterator[Finding]:
     successors: dict[tuple[Key, Value], list[tuple[Key, Value]]] = defaultdict(list)
     for key, value, after in successions:
         successors[key, value].append((key, after))
@@ -124,24 +124,16 @@ def _cyclic_versions(successions: Iterable[tuple[Key, Value, Value]]) -> Iterato
         if len(component) > 1:
             key = component[0][0]
             values = sorted((value for _, value in component), key=show)
-            words = (
-                f"the values {show(values)} of key {show(key)} have no possible order: "
-                "transactions read each of them and then wrote another one of them."
-            )
-            yield anomaly("cyclic-versions", words)
+            yield reason("cyclic-versions", keys=[key], values=values)
 
 
-def _internal(txn: Txn) -> Iterator[Anomaly]:
+def _internal(txn: Txn) -> Iterator[Finding]:
     """Yields the first read that contradicts the transaction's own reads and writes."""
     state: dict[Key, Value] = {}
     for mop in txn.mops:
         expected = state.get(mop.key)
         if mop.f == "r" and expected is not None and mop.value != expected:
-            words = (
-                f"T1 read {show(mop.value)} in key {show(mop.key)}; but after its own earlier "
-                f"reads and writes the value must be {show(expected)}."
-            )
-            yield anomaly("internal", words, txn)
+            yield reason("internal", txn.op, keys=[mop.key], values=[mop.value, expected])
             return
         state[mop.key] = mop.value
 
@@ -149,31 +141,19 @@ def _internal(txn: Txn) -> Iterator[Anomaly]:
 # Reads that no store can give, but that Elle lets pass
 
 
-def _garbage_reads(history: Transactions) -> list[Finding]:
-    """Warns of the reads of values that no other transaction wrote."""
+def _garbage_reads(history: Transactions) -> Iterator[Finding]:
+    """Yields a warning for each read of a value that no other transaction wrote."""
     writers: dict[tuple[Key, Value], set[int]] = defaultdict(set)  # indices of the invocations
     for txn in history.events:
         for mop in txn.mops:
             if mop.f == "w":
                 writers[mop.key, mop.value].add(txn.invocation.index)
-    reads = 0
-    bad_reads = []
     for txn in history.oks:
-        for mop in external_mops(txn)[0].values():
-            if mop.value is not None:
-                reads += 1
-                if not writers.get((mop.key, mop.value), set()) - {txn.invocation.index}:
-                    bad_reads.append((txn, mop))
-    if not bad_reads:
-        return []
-    txn, mop = bad_reads[0]
-    text = (
-        f"Process {txn.op.process}'s transaction {at(txn.op)} read {show(mop.value)} in key "
-        f"{show(mop.key)}, but no other transaction wrote this value"
-        f"{type_change_note(mop.value, writers, mop.key)} "
-        f"(such reads: {len(bad_reads):,} of {reads:,})."
-    )
-    return [warning(text, txn.op)]
+        for key, mop in external_mops(txn)[0].items():
+            others = writers.get((key, mop.value), set()) - {txn.invocation.index}
+            if mop.value is not None and not others:
+                change = type_change(mop.value, writers, key)
+                yield warning("garbage-read", txn.op, keys=[key], values=[mop.value], **change)
 
 
 def _nil_then_value(history: Transactions) -> list[Finding]:
@@ -183,11 +163,7 @@ def _nil_then_value(history: Transactions) -> list[Finding]:
         for mop in txn.mops:
             was_nil = mop.key in state and state[mop.key] is None
             if mop.f == "r" and was_nil and mop.value is not None:
-                text = (
-                    f"Process {txn.op.process}'s transaction {at(txn.op)} read nil in key "
-                    f"{show(mop.key)}, and then {show(mop.value)}, though it did not write the key."
-                )
-                return [warning(text, txn.op)]
+                return [warning("non-repeatable-read", txn.op, keys=[mop.key], values=[mop.value])]
             state[mop.key] = mop.value
     return []
 
@@ -204,7 +180,6 @@ def _stale_reads(history: Transactions) -> Iterator[Finding]:
     ends = {key: [txn.op.index for txn in txns] for key, txns in writes.items()}
     began_last = partial(max, key=lambda txn: txn.invocation.index)
     latest = {key: [*accumulate(txns, began_last)] for key, txns in writes.items()}
-    stale_reads = []
     for txn in history.oks:
         for mop in external_mops(txn)[0].values():
             source = writer.get((mop.key, mop.value))
@@ -214,16 +189,8 @@ def _stale_reads(history: Transactions) -> Iterator[Finding]:
             if ended_count:
                 after = latest[mop.key][ended_count - 1]
                 if after.invocation.index > source.op.index:
-                    stale_reads.append((txn, mop, after))
-    for txn, mop, after in stale_reads[:1]:
-        yield warning(
-            f"Process {txn.op.process}'s transaction {at(txn.invocation)} read {show(mop.value)} "
-            f"in key {show(mop.key)}, but process {after.op.process} had replaced this value by "
-            f"{show(external_mops(after)[1][mop.key].value)} {at(after.op)} "
-            f"(such reads: {len(stale_reads):,}).",
-            txn.op,
-            after.op,
-        )
+                    values = mop.value, external_mops(after)[1][mop.key].value
+                    yield warning("stale-read", txn.op, after.op, keys=[mop.key], values=values)
 
 
 def _always_nil(history: Transactions) -> list[Finding]:
@@ -239,7 +206,4 @@ def _always_nil(history: Transactions) -> list[Finding]:
             late_reads += sum(first_writes.get(key, txn.op.index) < start for key in reads)
         for key in writes:
             first_writes.setdefault(key, txn.op.index)
-    if not late_reads:
-        return []
-    text = "No read of a written key ever returned a value: all reads that began after an "
-    return [warning(f"{text}acknowledged write of their key found nil ({late_reads:,}).")]
+    return [warning("always-nil", count=late_reads)] if late_reads else []

@@ -38,12 +38,9 @@ from workbench.model.history import HistoryError, Op, Pair, by_key, clients, pai
 from workbench.model.verdict import (
     Results,
     Verdict,
-    at,
     merge,
-    missing,
-    original_integer,
     reason,
-    type_change_note,
+    type_change,
     warning,
 )
 
@@ -104,7 +101,7 @@ def check(ops: Sequence[Op]) -> Verdict:
         return _check_set(ops)
     verdicts = {key: _check_set(events) for key, events in by_key(ops).items()}
     findings = [
-        replace(finding, text=f"Key {show(key)}: {finding.text}")
+        replace(finding, keys=[key])
         for key, verdict in verdicts.items()
         for finding in verdict.findings
     ]
@@ -148,20 +145,14 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
     valid: bool | None = not lost
     if not lost and not stable:
         valid = None
-    findings, changed = _overlooked_faults(events, bool(valid))
+    findings, changed = _overlooked_anomalies(events, bool(valid))
     lost = [element for element in lost if identity(element.value) not in changed]
     if valid:
         findings += _late_element([*elements.values()], reads)
-    findings += [_explain_loss(element) for element in lost[-1:]]
-    if len(lost) > 1:
-        findings.append(missing(f"{len(lost):,} elements are missing."))
+    findings += [_loss(element, len(lost)) for element in lost[-1:]]
     if valid is None:
-        text = "No added element was ever read, and none is known to be lost."
-        if not reads:
-            text = "No read succeeded, so it is unknown whether the elements were kept."
-        if not elements:
-            text = "No element was added, so there is nothing to judge."
-        findings.append(reason(text))
+        case = "no-adds" if not elements else "never-read" if reads else "no-reads"
+        findings.append(reason("inconclusive", case=case))
     return Verdict.of(valid, entries, findings)
 
 
@@ -177,14 +168,14 @@ def _find_known(elements: dict[Any, Element], oks: Sequence[Pair]) -> None:
                 unknown.discard(name)
 
 
-def _overlooked_faults(events: Sequence[Op], valid: bool) -> tuple[list[Finding], set[int | None]]:
-    """Finds the faults that Jepsen's checker overlooks.
+def _overlooked_anomalies(events: Sequence[Op], valid: bool) -> tuple[list[Finding], set[int]]:
+    """Finds the repeated and unexpected elements, which Jepsen's checker ignores.
 
-    Returns the findings, and the integers that were read back with another type. If the history is
-    not valid, the first such change of type is a reason, not a warning.
+    Returns the findings, and the integers that were read back as another type. If the history is
+    not valid, the first such type change is a reason rather than a warning.
     """
     added = set[Any]()
-    unexpected: dict[Any, Finding] = {}
+    unexpected: dict[Any, Op] = {}  # the first read of each element
     repeated: list[Finding] = []
     for op in events:
         if op.type == "invoke" and op.f in ADD_OPERATIONS:
@@ -192,21 +183,19 @@ def _overlooked_faults(events: Sequence[Op], valid: bool) -> tuple[list[Finding]
         elif (op.type, op.f) == ("ok", "read"):
             names = _identities(op)
             distinct = set(names)
-            where = f"Process {op.process}'s read {at(op)} shows element"
-            if len(distinct) < len(names) and not repeated:  # the other reads are like this one
-                name, count = Counter(names).most_common(1)[0]
-                repeated = [warning(f"{where} {show(name)} at {count} places.", op)]
-            for name in sorted(distinct - added - unexpected.keys(), key=names.index):
-                note = type_change_note(name, added)
-                text = f"{where} {show(name)}, but nobody had added it{note}."
-                unexpected[name] = warning(text, op)
-    changed = {
-        name: finding for name, finding in unexpected.items() if type_change_note(name, added)
-    }
-    others = [finding for name, finding in unexpected.items() if name not in changed]
-    severity = "warning" if valid else "reason"
-    cause = [replace(finding, severity=severity) for finding in [*changed.values()][:1]]
-    return [*cause, *repeated, *others], {*map(original_integer, changed)}
+            if len(distinct) < len(names) and not repeated:
+                name, times = Counter(names).most_common(1)[0]
+                repeated = [warning("repeated-element", op, values=[name], times=times)]
+            new = distinct - added - unexpected.keys()
+            unexpected |= dict.fromkeys(sorted(new, key=names.index), op)
+    findings = [
+        warning("unexpected-element", op, values=[name], **type_change(name, added))
+        for name, op in unexpected.items()
+    ]
+    changed = [finding for finding in findings if finding.details]
+    others = [finding for finding in findings if not finding.details]
+    cause = [finding if valid else replace(finding, severity="reason") for finding in changed[:1]]
+    return [*cause, *repeated, *others], {finding.details["integer"] for finding in changed}
 
 
 def _late_element(elements: Sequence[Element], reads: Sequence[Pair]) -> Iterator[Finding]:
@@ -217,11 +206,7 @@ def _late_element(elements: Sequence[Element], reads: Sequence[Pair]) -> Iterato
         for element in elements:
             known = element.known
             if known and known.index < start.index and identity(element.value) not in names:
-                text = (
-                    f"Process {read.process}'s final read {at(start)} lacks element "
-                    f"{show(element.value)}, which was known {at(known)}. A later read shows it."
-                )
-                yield warning(text, known, read)
+                yield warning("late-element", known, read, values=[element.value])
                 return
 
 
@@ -265,15 +250,9 @@ def _quantiles(elements: Sequence[Element]) -> dict[Any, int]:
     return {point: ordered[min(last, int(len(ordered) * point))] for point in QUANTILES}
 
 
-def _explain_loss(element: Element) -> Finding:
-    """Tells how an element was lost."""
-    known, absent, present = element.known, element.last_absent, element.last_present
-    assert known and absent
-    proof = f"process {known.process}'s {element.add.f} was acknowledged {at(known)}"
-    if known.f == "read":
-        proof = f"process {known.process} read it {at(known)}"
-    _, begin = absent
-    absence = f"process {begin.process}'s read, begun {at(begin)}, lacks it"
-    sequel = "no later read shows it" if present else "no read has ever shown it"
-    text = f"Element {show(element.value)} is missing: {proof}, but {absence}, and {sequel}."
-    return missing(text, known, begin)
+def _loss(element: Element, count: int) -> Finding:
+    """Returns the finding for `count` lost elements, with this one as the example."""
+    assert element.known and element.last_absent
+    case = "read" if element.known.f == "read" else "acknowledged"
+    events = element.known, element.last_absent.invocation
+    return reason("lost-element", *events, values=[element.value], count=count, case=case)

@@ -45,10 +45,6 @@ class Txn:
         return self.op.type == "ok"
 
 
-def describe(op: Op) -> str:
-    return f"{show(op.value)} (process {op.process}, event {op.index}, {op.type})"
-
-
 @dataclass(frozen=True)
 class Transactions:
     events: list[Txn]  # all events, invocations too

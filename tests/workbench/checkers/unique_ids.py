@@ -13,12 +13,10 @@ from typing import Any
 
 from workbench.checkers.clojure import clojure_sorted, compare
 from workbench.model.edn import identity
-from workbench.model.finding import Finding
-from workbench.model.history import Op, show
-from workbench.model.verdict import Verdict, at, reason
+from workbench.model.history import Op
+from workbench.model.verdict import Verdict, reason
 
 MAX_DUPLICATES_LISTED = 48
-MIXED_IDS_REMEDY = "Let all ids be strings, or all be numbers."
 
 
 def check(ops: Sequence[Op]) -> Verdict:
@@ -29,13 +27,12 @@ def check(ops: Sequence[Op]) -> Verdict:
         owners.setdefault(identity(op.value), []).append(op)
     duplicated = [group for group in owners.values() if len(group) > 1]
     valid: bool | None = not duplicated
-    why = [*map(_explain_duplicate, duplicated)]
+    why = [reason("duplicate-id", *group[:2], values=[group[0].value]) for group in duplicated]
     try:
         span = _range([op.value for op in acknowledged])
     except TypeError as error:
         valid, span = None, None
-        text = f"{error}, so the real checker crashes on these ids. {MIXED_IDS_REMEDY}"
-        why.insert(0, reason(text))
+        why.insert(0, reason("unordered-ids", values=error.args))
     worst = sorted(duplicated, key=len, reverse=True)[:MAX_DUPLICATES_LISTED]
     worst = clojure_sorted(worst, key=lambda group: group[0].value)
     entries = {
@@ -53,9 +50,3 @@ def _range(ids: list[Any]) -> list[Any]:
     present = [value for value in ids if value is not None]
     key = cmp_to_key(compare)
     return [min(present, key=key), max(present, key=key)] if present else [None, None]
-
-
-def _explain_duplicate(completions: list[Op]) -> Finding:
-    owners = " and ".join(f"process {op.process} {at(op)}" for op in completions[:2])
-    text = f"The id {show(completions[0].value)} is not unique: {owners} received it."
-    return reason(text, *completions[:2])

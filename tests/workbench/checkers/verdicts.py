@@ -11,14 +11,20 @@ from workbench.checkers import raft
 from workbench.checkers.stats import availability, net, stats
 from workbench.clock import Interrupted, interruptible
 from workbench.model.edn import Keyword, keyed
-from workbench.model.finding import Finding
+from workbench.model.finding import Code, Finding
 from workbench.model.history import HistoryError, Op, clients, paired, show
 from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Record
 from workbench.model.verdict import UNKNOWN, VALID, Results, Verdict, merge, reason
 
-ABORTED_PREFIX = "The test was aborted: "
-UNJUDGED_TOPIC = "nothing was judged"
+# Anomalies that the final reads of a run could still have cleared.
+PROVISIONAL_CODES: set[Code] = {
+    "empty-transaction-graph",
+    "lost-element",
+    "lost-write",
+    "unseen",
+    "wrong-final-count",
+}
 STATS, AVAILABILITY, WORKLOAD = map(Keyword, ("stats", "availability", "workload"))
 
 
@@ -35,10 +41,10 @@ class Checker(Protocol):
 
 
 def history_verdict(workload: Checker, ops: Sequence[Op], cut_short: bool = False) -> Verdict:
-    """Judges a history of this workload. Raises HistoryError for a history of another kind.
+    """Checks a history of this workload. Raises HistoryError for a history of another workload.
 
-    A run that was `cut_short` lacks its last operations, so nothing counts as missing.
-    Where no operation was ok, nothing was judged. Maelstrom's checkers call that valid.
+    A run that was `cut_short` has no final reads, so missing data is not an anomaly. A history
+    without an ok operation is unknown, whereas Maelstrom's checkers consider it valid.
     """
     if unknown_names := {op.f: None for op in clients(ops) if not workload.knows(op.f)}:
         raise HistoryError(
@@ -47,35 +53,33 @@ def history_verdict(workload: Checker, ops: Sequence[Op], cut_short: bool = Fals
     completions = [completion for completion, _ in paired(clients(ops))]
     verdict = workload.check(ops)
     if cut_short and workload.final_operation and verdict.valid is False:
-        findings = [finding for finding in verdict.findings if not finding.missing]
+        findings = [each for each in verdict.findings if each.code not in PROVISIONAL_CODES]
         verdict = replace(verdict, findings=findings)
-        if not verdict.why:
-            why = "The run was cut short before the final reads, which show what is lost"
-            return Verdict.of(None, {}, [reason(why)])
+        if not verdict.reasons:
+            return Verdict.of(None, {}, [reason("inconclusive", case="stopped-early")])
     if verdict.valid and not any(op.type == "ok" for op in completions):
-        why = "No operation was ok, so nothing was judged"
+        finding = reason("no-ok-operations")
         errors = Counter(show(op.error) for op in completions if op.error is not None)
         for error, times in errors.most_common(1):
-            why += f": {times} of {len(completions)} ended with {error}"
-        results = {**verdict.results, VALID: UNKNOWN, Keyword("why"): [why]}
-        return Verdict(None, results, [replace(reason(why), topic=UNJUDGED_TOPIC)])
+            finding = finding.with_details(error=error, times=times, total=len(completions))
+        results = {**verdict.results, VALID: UNKNOWN, Keyword("why"): [finding]}
+        return Verdict(None, results, [finding])
     return verdict
 
 
 def run_verdict(record: Record, workload: Checker) -> Verdict:
-    """Judges a run that has ended, and records the results. It is valid if all their parts are.
+    """Checks a finished run and records the results. The run is valid if every part is.
 
-    With --strict, a broken rule of Raft makes it invalid, and so does a warning of the checker.
-    A run is at best unknown if it was cut short, or if its analysis is interrupted.
+    With --strict, a violated Raft invariant or a warning from the checker makes it invalid. If the
+    run or its analysis was interrupted, the verdict is at best unknown.
     """
     events, options, metadata = clients(record.history), record.options, record.metadata
     if options.strict and not metadata.violation:
-        metadata.violation = _broken_rule_of_raft(record, workload)
+        metadata.violation = _raft_violation(record, workload)
     is_complete = not metadata.early_end  # also if only the analysis is interrupted
     checked = _check_history(record, workload, is_complete)
     if options.strict and not metadata.violation:
-        warnings = (finding for finding in checked.findings if finding.severity == "warning")
-        metadata.violation = next(warnings, None)
+        metadata.violation = next(iter(checked.warnings), None)
     parts: Results = {
         Keyword("timeline"): {VALID: True},
         Keyword("exceptions"): _exceptions(metadata),
@@ -94,13 +98,13 @@ def run_verdict(record: Record, workload: Checker) -> Verdict:
     return Verdict(valid, parts, checked.findings, checked.files)
 
 
-def _broken_rule_of_raft(record: Record, workload: Checker) -> Finding | None:
-    """Returns the first rule of Raft that a run breaks. A bug in the rules aborts the test."""
+def _raft_violation(record: Record, workload: Checker) -> Finding | None:
+    """Returns the first violation of a Raft invariant. A bug in that checker aborts the test."""
     try:
-        return raft.first_breach(record, workload.is_linearizable)
+        findings = raft.check(record, workload.is_linearizable)
+        return next((finding for finding in findings if finding.severity == "warning"), None)
     except Exception as error:
-        bug = f"a bug in the workbench has kept it from judging Raft's rules: {error!r}"
-        record.metadata.crash = record.metadata.crash or bug
+        record.metadata.abort = record.metadata.abort or reason("checker-bug", error=repr(error))
         return None
 
 
@@ -110,17 +114,14 @@ def _check_history(record: Record, workload: Checker, is_complete: bool) -> Verd
         with interruptible():
             return history_verdict(workload, record.history, not is_complete)
     except Interrupted as signal:
-        when = "during the analysis, so nothing was judged"
-        record.metadata.interruption = f"cut short by {signal} {when}"
+        record.metadata.interruption = reason("interrupted", case="analysis", by=str(signal))
         return Verdict.of(None, {})
 
 
 def _exceptions(metadata: Metadata) -> Results:
-    """Returns the part of the results that tells of a broken rule, and of a crash."""
-    texts = [metadata.violation.text] if metadata.violation else []
-    if metadata.crash:
-        texts.append(ABORTED_PREFIX + metadata.crash)
-    return keyed({"valid?": False, "exceptions": texts}) if texts else {VALID: True}
+    """Returns the :exceptions part of the results: a violation, an abort, or both."""
+    findings = [*filter(None, [metadata.violation, metadata.abort])]
+    return keyed({"valid?": False, "exceptions": findings}) if findings else {VALID: True}
 
 
 def _excuse_refusals(record: Record, parts: Results) -> None:
@@ -133,11 +134,10 @@ def _excuse_refusals(record: Record, parts: Results) -> None:
             parts[WORKLOAD][VALID] = True  # nothing was judged
 
 
-def _mark_as_cut_short(parts: Results, interruption: str, is_complete: bool) -> None:
-    """Makes the results at best unknown. Too few ok operations are no fault: more could come."""
+def _mark_as_cut_short(parts: Results, interruption: Finding, is_complete: bool) -> None:
+    """Makes the results at best unknown. A longer run might have had enough ok operations."""
     for name in STATS, AVAILABILITY:
         if parts[name][VALID] is False:
             parts[name][VALID] = UNKNOWN
-    why = f"The run was {interruption}"
-    entries = {"valid?": UNKNOWN, "why": why, "history-complete?": is_complete}
+    entries = {"valid?": UNKNOWN, "why": interruption, "history-complete?": is_complete}
     parts[Keyword("cut-short")] = keyed(entries)

@@ -35,6 +35,7 @@ from workbench.cli.arguments import Parser, count, models
 from workbench.cli.flags import LENIENT_HELP
 from workbench.model import edn
 from workbench.model.edn import Keyword
+from workbench.model.finding import Finding
 from workbench.model.history import HistoryError, Op, by_key, clients, operations
 from workbench.model.options import (
     CAS_MISMATCH,
@@ -43,6 +44,7 @@ from workbench.model.options import (
     DEFAULT_WORKLOAD,
     Settings,
 )
+from workbench.model.record import Record
 from workbench.model.verdict import (
     UNKNOWN,
     VALID,
@@ -54,6 +56,7 @@ from workbench.model.verdict import (
     reason,
 )
 from workbench.report.console import Console
+from workbench.report.diagnostics import render
 from workbench.store import folder as store
 from workbench.store.history import Recording, histories
 from workbench.workloads import WORKLOADS, check_history, matching_workloads
@@ -67,7 +70,7 @@ FAILED_CAS_MEANINGS = {  # by value of --failed-cas
 EPILOG = """\
 For each history a line is printed: path (with :LINE in a file of several histories), verdict,
 reason. With --json the line is an object: path, line (null for a file of one history), valid (true,
-false or "unknown"), anomalies (sorted names), why and warnings (sentences). The anomalies are
+false or "unknown"), anomalies (sorted names), why and warnings (messages). The anomalies are
 nonlinearizable (lin-kv), errors (echo and the counters), duplicated (unique-ids), lost (broadcast
 and g-set), the error types that make a history invalid (kafka), and the anomaly types of Elle
 (transactions). Exit status: 0 all are valid, 1 one is invalid, 2 one is unknown.
@@ -112,13 +115,19 @@ class Judgement:
     verdict: Verdict
     summary: str = ""  # the size of a judged history
     notes: Sequence[str] = field(default_factory=list)  # conditions of the verdict
+    history: list[Op] = field(default_factory=list)
+
+    def _texts(self, findings: Sequence[Finding], label: bool = True) -> list[str]:
+        no_options: Any = None
+        record = Record(no_options, Path(), self.history)
+        return [render(finding, record, label) for finding in findings]
 
     def to_text(self, path: Path) -> str:
         """Returns a line with the reason and the notes. Further lines and warnings are indented."""
         name = f"{path}:{self.line}" if self.line else str(path)
-        headline = self.summary if self.verdict.valid else "\n".join(self.verdict.why)
-        warnings = [f"Warning: {warning}" for warning in self.verdict.warnings]
-        text = "\n".join(["; ".join([headline, *self.notes]), *warnings])
+        reasons = self._texts(self.verdict.reasons)
+        headline = self.summary if self.verdict.valid else "\n".join(reasons)
+        text = "\n".join(["; ".join([headline, *self.notes]), *self._texts(self.verdict.warnings)])
         indented_text = "\n    ".join(line.strip() for line in text.splitlines())
         return "\t".join([name, VERDICT_WORDS[self.verdict.valid], indented_text])
 
@@ -131,8 +140,8 @@ class Judgement:
                 "line": self.line,
                 "valid": UNKNOWN.name if valid is None else valid,
                 "anomalies": self.verdict.anomalies,
-                "why": [*self.verdict.why, *self.notes],
-                "warnings": self.verdict.warnings,
+                "why": [*self._texts(self.verdict.reasons), *self.notes],
+                "warnings": self._texts(self.verdict.warnings, label=False),
             },
             ensure_ascii=False,
         )
@@ -153,7 +162,7 @@ def judge_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[J
     try:
         recordings = histories(path)
     except HistoryError as error:
-        yield Judgement(None, Verdict(None, {}, [reason(str(error))]))
+        yield Judgement(None, _uncheckable(str(error)))
         return
     results = _results(folder)
     interruption = get(results, "cut-short")
@@ -162,7 +171,7 @@ def judge_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[J
         try:
             judgement = _judgement(recording, name, options.settings(recording), cut_short)
         except HistoryError as error:
-            judgement = Judgement(recording.line, Verdict(None, {}, [reason(str(error))]))
+            judgement = Judgement(recording.line, _uncheckable(str(error)))
         if path.is_dir() and judgement.verdict.valid is not False:
             judgement = _with_results(results, judgement)
         yield judgement
@@ -192,8 +201,12 @@ def _judgement(recording: Recording, name: str, settings: Settings, cut_short: b
         *_time_order_notes(name, ops, settings, verdict.valid),
     ]
     if verdict.valid and recording.is_cut_off:
-        verdict = Verdict(None, {}, [reason("its last event is cut off, and was not judged")])
-    return Judgement(recording.line, verdict, summary, notes)
+        verdict = _uncheckable("its last event is truncated")
+    return Judgement(recording.line, verdict, summary, notes, ops)
+
+
+def _uncheckable(error: str) -> Verdict:
+    return Verdict(None, {}, [reason("uncheckable-history", error=error)])
 
 
 def _time_order_notes(
@@ -267,9 +280,8 @@ def _with_results(results: Any, judgement: Judgement) -> Judgement:
     valid = merge(part.get(VALID, True) for part in parts.values())
     if valid is True:
         return judgement
-    why = f"results.edn says what is not valid: {'; '.join(invalid_parts(parts))}"
-    findings = [*judgement.verdict.findings, reason(why)]
-    return Judgement(judgement.line, Verdict(valid, {}, findings))
+    findings = [*judgement.verdict.findings, *invalid_parts(parts)]
+    return replace(judgement, verdict=Verdict(valid, {}, findings), notes=[])
 
 
 def _edn(text: str) -> Any:

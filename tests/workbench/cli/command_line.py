@@ -18,8 +18,6 @@ from workbench.run.nemesis import PARTITION_KINDS, SIMULATION_FAULTS
 from workbench.workloads import WORKLOADS, description
 
 JAVA_ARGUMENTS = {".java": "{path}", ".jar": "-jar {path}", ".class": "-cp {folder} {name}"}
-# En dash, em dash and minus sign. Web pages and word processors put them in the place of hyphens.
-LONG_DASHES = "\u2013\u2014\u2212"
 NO_SSH = "the nodes run on this machine, without SSH"
 IGNORED_OPTIONS = {  # Jepsen's options that change nothing here, and why
     "--username USER": NO_SSH,
@@ -72,13 +70,6 @@ def _parse_options(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]
     The binary gets those words, as in Maelstrom (maelstrom.core/add-args).
     """
     p = parser()
-    for word in words:
-        if word.startswith(tuple(LONG_DASHES)):
-            name = word.strip(f"-{LONG_DASHES}")
-            p.error(
-                f"{word} begins with a long dash, which is no hyphen: type "
-                f"{'-' if len(name) == 1 else '--'}{name}"
-            )
     args, others = p.parse_known_args(words)
     extras, others = _jepsen_parser().parse_known_args(others)
     if any(word.startswith("-") for word in others):
@@ -124,9 +115,6 @@ def _binary(text: str) -> Path:
     elif not os.access(path, os.X_OK):
         why = f"{text} is not executable: chmod +x {text}, or give the program that is compiled "
         why += "from it"
-        if os.statvfs(path).f_flag & getattr(os, "ST_NOEXEC", 0):  # macOS does not tell
-            why = f"{text} cannot be run, because its file system is mounted noexec: copy it to "
-            why += "another one"
     if why:
         parser().error(f"--bin {why}")
     return path

@@ -10,8 +10,8 @@ import sys
 import traceback
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
-from workbench.checkers.verdicts import ABORTED_PREFIX
 from workbench.cli import check, command_line, report, serve
 from workbench.cli.arguments import CRASH_STATUS
 from workbench.cli.flags import for_test_number
@@ -22,10 +22,12 @@ from workbench.model.finding import Finding
 from workbench.model.history import shorten
 from workbench.model.options import Options
 from workbench.model.record import Record
-from workbench.model.verdict import VERDICT_WORDS, Verdict
+from workbench.model.verdict import VERDICT_WORDS
 from workbench.report import html
 from workbench.report.console import GREEN, RED, YELLOW, Console, Progress
-from workbench.report.summary import conclusion, safety_warnings
+from workbench.report.diagnostics import headline, render
+from workbench.report.drawing import file_text
+from workbench.report.summary import conclusion, results_map, safety_warnings
 from workbench.run.runner import run_test
 from workbench.search import Search
 from workbench.search.attempt import SmallRun
@@ -71,16 +73,16 @@ def run(options: Options) -> int:
     disk_error = save(record, verdict.files)
     findings = explain(record)
 
-    console.print(f"{edn.pretty(record.results)}\n", is_shown=options.verbose)
+    console.print(f"{edn.pretty(results_map(record))}\n", is_shown=options.verbose)
     for text in conclusion(record, findings):
         console.print(text)
     small_run = search.after()
     status = print_ending(console, record, findings, small_run)
     if options.quiet:
-        Console().print(one_line_verdict(verdict, findings, small_run))
+        Console().print(one_line_verdict(record, findings, small_run))
     if disk_error:
         raise disk_error
-    write_results(record, findings)
+    write_results(record, results_map(record, findings))
     store.write(record.folder / store.LOG_FILE, "".join(console.log))
     if has_page(record):
         html.draw(record, findings)
@@ -99,11 +101,11 @@ def print_ending(
     """Prints where the results are, and the last line; returns the exit status."""
     is_valid = record.valid and not (small_run and record.options.strict)
     status, colour, last_line = LAST_LINES[is_valid]
-    if crash := record.metadata.crash:
+    if abort := record.metadata.abort:
         status, colour = CRASH_STATUS, RED
-        last_line = f"{ABORTED_PREFIX}{crash.splitlines()[0].partition(';')[0]}"
+        last_line = f"The test was aborted: {headline(abort, record)}"
     elif record.metadata.interruption and is_valid is None:
-        last_line = "The test was cut short."
+        last_line = "The test was interrupted."
     hint = "; open its report.html in a browser" if has_page(record) else ""
     console.print(f"The results are in {record.folder.relative_to(Path.cwd())}{hint}.\n\n")
     if small_run:
@@ -117,30 +119,31 @@ def print_ending(
 
 
 def one_line_verdict(
-    verdict: Verdict, findings: Sequence[Finding], small_run: SmallRun | None
+    record: Record, findings: Sequence[Finding], small_run: SmallRun | None
 ) -> str:
     """Returns the verdict and the first reason for it, in one line."""
-    word = VERDICT_WORDS[verdict.valid]
-    if verdict.valid and small_run:
+    word = VERDICT_WORDS[record.valid]
+    if record.valid and small_run:
         word += ", but a small test failed"
-    elif verdict.valid and (warnings := safety_warnings(findings)):
+    elif record.valid and (warnings := safety_warnings(findings)):
         word += f", with {warnings}"
-    faults = [finding.text for finding in findings if finding.severity != "note"]
-    reasons = [small_run.why] if small_run else faults
-    if (verdict.valid and not small_run) or not reasons:
+    problems = [render(finding, record) for finding in findings if finding.severity != "note"]
+    reasons = [small_run.why] if small_run else problems
+    if (record.valid and not small_run) or not reasons:
         return word
     return f"{word}: {shorten(' '.join(reasons[0].split()), MAX_QUIET_REASON_CHARS)}"
 
 
-def save(record: Record, texts: Mapping[str, str]) -> OSError | None:
-    """Writes a run and these texts. Runs first, so that a crash in `explain` loses no data.
+def save(record: Record, files: Mapping[str, Any]) -> OSError | None:
+    """Writes a run and its checker's files. It precedes `explain`, so a crash there loses no data.
 
     Returns any OSError, such as a full disk, for the caller to report after the verdict.
     """
     try:
         write_run(record)
-        for name, text in texts.items():
-            store.write(record.folder / name, text)
+        write_results(record, results_map(record))
+        for name, data in files.items():
+            store.write(record.folder / name, file_text(data, record))
         if not record.options.trial:
             store.link(record.folder)
     except OSError as error:

@@ -1,39 +1,36 @@
-"""Tells what a run proves about its failure. Each function reads the record, and yields findings.
+"""Derives findings from the record of a run. Each explainer reads the record and yields findings.
 
-Nothing is guessed: a sentence here is true of whatever node was tested.
+Explainers do not guess: a finding must be true of any node, in any language.
 """
 
 from __future__ import annotations
 
 import sys
 import traceback
-from collections import defaultdict
-from collections.abc import Callable, Iterator
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 
-from workbench.checkers import raft
 from workbench.clock import Interrupted
 from workbench.explain import failures, notes, reasons, requests
-from workbench.model.finding import SEVERITIES, Finding
+from workbench.model.finding import SEVERITIES, Finding, merged
 from workbench.model.record import Record
-from workbench.workloads import workload_of
 
-Explainer = Callable[[Record], Iterator[Finding]]
+Explainer = Callable[[Record], Iterable[Finding]]
 
-EXPLAINERS: tuple[Explainer, ...] = (  # findings of one severity are told in this order
-    lambda record: raft.broken_rules(record, workload_of(record.options).is_linearizable),
+# Findings of the same severity are reported in this order.
+EXPLAINERS: tuple[Explainer, ...] = (
+    failures.raft_violation,
     failures.live,
     notes.storm,
     requests.before_init,
-    requests.unknown_to_a_service,
-    requests.string_for_number,
-    requests.unknown_to_a_node,
+    lambda record: merged(requests.unknown_to_a_service(record)),
+    lambda record: merged(requests.string_for_number(record)),
+    lambda record: merged(requests.unknown_to_a_node(record)),
     failures.failures,
-    requests.unanswered,
+    lambda record: merged(requests.unanswered(record)),
     notes.isolated_nodes,
     reasons.never_ok,
     reasons.reasons,
-    reasons.client_names,
     reasons.many_failures,
     notes.goals,
     notes.missed_rate,
@@ -51,23 +48,15 @@ def findings_of(explainer: Explainer, record: Record) -> Iterator[Finding]:
 
 
 def explain(record: Record) -> list[Finding]:
-    """Returns the findings on a run, those that matter most first.
+    """Returns the findings for a run, most important first.
 
-    Findings with the same topic are merged into the first one, which gets their total count.
-
-    After Ctrl-C it returns the findings so far. If files of the run are missing, it returns only
-    the findings in the run's results.
+    After Ctrl-C, returns the findings so far. If some of the run's files are missing, returns only
+    the findings that were saved in its results.
     """
     if record.unreadable_files:
         return reasons.from_results(record.results)
     findings = list[Finding]()
-    try:
+    with suppress(Interrupted):
         for explainer in EXPLAINERS:
-            by_topic = defaultdict[str, list[Finding]](list)
-            for finding in findings_of(explainer, record):
-                by_topic[finding.topic or finding.text].append(finding)
-            for group in by_topic.values():
-                findings.append(replace(group[0], count=sum(finding.count for finding in group)))
-    except Interrupted:
-        pass
+            findings += findings_of(explainer, record)
     return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))

@@ -1,4 +1,4 @@
-"""Errors that nodes report on stderr."""
+"""Bugs in the nodes: violated Raft invariants, protocol warnings, and errors on stderr."""
 
 from __future__ import annotations
 
@@ -8,32 +8,45 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from workbench.checkers import raft
 from workbench.model.finding import Finding
 from workbench.model.history import shorten
-from workbench.model.record import Record
+from workbench.model.record import MAX_EXCERPT_CHARS, Record
 from workbench.store import node_log, tracebacks
+from workbench.workloads import workload_of
 
 MAX_ERRORS = 3
-MAX_ERROR_CHARS = 300
 
 
-def live(record: Record) -> Iterator[Finding]:
-    """Yields the findings that the test made while it ran."""
-    for finding in record.metadata.live_findings.values():
-        is_fault = finding.severity == "warning"
-        yield replace(finding, severity=record.cause_or("warning")) if is_fault else finding
+def raft_violation(record: Record) -> Iterator[Finding]:
+    """Yields the findings of the Raft checker, unless --strict made them the verdict's reason."""
+    violation = record.metadata.violation
+    for finding in raft.check(record, workload_of(record.options).is_linearizable):
+        if not (violation and violation.code == finding.code):
+            yield _promoted(record, finding)
+
+
+def live(record: Record) -> list[Finding]:
+    """Returns the findings that were made while the test ran."""
+    return [_promoted(record, finding) for finding in record.metadata.live_findings]
+
+
+def _promoted(record: Record, finding: Finding) -> Finding:
+    """Turns a warning into a cause if the run is invalid."""
+    is_warning = finding.severity == "warning"
+    return replace(finding, severity=record.cause_or("warning")) if is_warning else finding
 
 
 def failures(record: Record) -> Iterator[Finding]:
-    """Reports the errors after which nodes went on. In an invalid run they come first."""
-    for finding in failures_in_logs(record.folder, record.metadata.early_end):
+    """Yields the errors that nodes logged. In an invalid run they are causes."""
+    for finding in failures_in_logs(record.folder, record.metadata.abort):
         yield replace(finding, severity=record.cause_or("note"))
 
 
-def failures_in_logs(folder: Path, known_text: str = "") -> Iterator[Finding]:
-    """Yields the failures in the nodes' logs, unless `known_text` has their error and place.
+def failures_in_logs(folder: Path, abort: Finding | None = None) -> Iterator[Finding]:
+    """Yields the errors in the nodes' logs, except the one that `abort` already reports.
 
-    Failures at one place, with errors that differ only in numbers, count as one.
+    Errors at the same location that differ only in their numbers are counted as one.
     """
     groups: dict[tuple[str, str], tuple[tracebacks.Failure, Counter[str]]] = {}
     for log in sorted((folder / "node-logs").iterdir()):
@@ -43,22 +56,7 @@ def failures_in_logs(folder: Path, known_text: str = "") -> Iterator[Finding]:
         for failure in tracebacks.failures(lines):
             key = re.sub(r"\d+", "0", failure.error), failure.place
             groups.setdefault(key, (failure, Counter()))[1][log.stem] += 1
-    new_failures = [
-        (failure, nodes)
-        for failure, nodes in groups.values()
-        if _excerpt(failure) not in known_text or failure.place not in known_text
-    ]
-    for failure, nodes in new_failures[:MAX_ERRORS]:
-        errors = f"{nodes.total():,} errors" if nodes.total() > 1 else "an error"
-        place = f" at {failure.place}" if failure.place else ""
-        yield Finding(
-            f"{', '.join(nodes)} reported {errors}{place}: {_excerpt(failure)}",
-            f"    see {', '.join(f'node-logs/{node}.log' for node in nodes)}",
-            "note",
-            node=next(iter(nodes)),
-            topic=f"{failure}",
-        )
-
-
-def _excerpt(failure: tracebacks.Failure) -> str:
-    return shorten(failure.error, MAX_ERROR_CHARS)
+    for failure, nodes in [*groups.values()][:MAX_ERRORS]:
+        details = {"error": shorten(failure.error, MAX_EXCERPT_CHARS), "location": failure.place}
+        if not (abort and all(abort.details.get(name, "") == details[name] for name in details)):
+            yield Finding("node-error", "note", [*nodes], count=nodes.total(), details=details)

@@ -20,8 +20,9 @@ MSG_ID = re.compile(r', "msg_id": \d+|"msg_id": \d+, ')
 MIN_RATE_SHARE = 0.8  # a run that reaches less of --rate says so
 STORM_PER_SECOND, STORM_PER_OPERATION = 100, 10  # equal messages between two nodes
 FLOOD_PER_SECOND = 5_000  # messages between servers, with which requests may time out
-# Goals of Fly.io's challenges for 25 nodes and a latency of 100 ms. All figures must be lower:
-# messages between servers for an operation, median and maximum of the stable latencies in ms.
+# The goals of Fly.io's challenges for 25 nodes and 100 ms of latency, as exclusive upper bounds:
+# messages between servers per operation, and the median and maximum stable latency in ms.
+GOAL_NAMES = "per_op", "median", "maximum"
 GOALS = {"3d": (30, 400, 600), "3e": (20, 1000, 2000)}
 
 
@@ -44,11 +45,7 @@ def isolated_nodes(record: Record) -> Iterator[Finding]:
         and record.history
         and record.is_whole
     ):
-        names = " and ".join(nodes) if len(nodes) == 2 else f"The {len(nodes)} nodes"
-        yield Finding(
-            f"{names} never exchange a message, and use no service in common.",
-            severity=record.cause_or("note"),
-        )
+        yield Finding("isolated-nodes", record.cause_or("note"), nodes)
 
 
 def goals(record: Record) -> Iterator[Finding]:
@@ -58,15 +55,14 @@ def goals(record: Record) -> Iterator[Finding]:
     if not (is_challenge and latencies and record.valid):
         return
     figures = get(record.results, "net", "servers", "msgs-per-op"), latencies[0.5], latencies[1]
-    names = "{:,.1f} messages an operation", "a median of {:,} ms", "a maximum of {:,} ms"
     for challenge, limits in GOALS.items():
-        misses = [
-            f"{name.format(figure)}, not below {limit:,}"
-            for name, figure, limit in zip(names, figures, limits, strict=True)
+        misses = {
+            name: [figure, limit]
+            for name, figure, limit in zip(GOAL_NAMES, figures, limits, strict=True)
             if figure >= limit
-        ]
-        outcome = f"missed: {'; '.join(misses)}" if misses else "met"
-        yield Finding(f"The goals of challenge {challenge} are {outcome}.", severity="note")
+        }
+        details = {"challenge": challenge, "case": "missed" if misses else "met", **misses}
+        yield Finding("challenge-goals", "note", details=details)
 
 
 def missed_rate(record: Record) -> Iterator[Finding]:
@@ -77,16 +73,13 @@ def missed_rate(record: Record) -> Iterator[Finding]:
     minimum = MIN_RATE_SHARE * options.rate * options.time_limit - 1
     is_kept = options.operations or invocations >= minimum
     if not (record.metadata.early_end or options.rate or record.history):
-        yield Finding("The clients sent nothing, because of --rate 0.", severity="note")
+        yield Finding("zero-rate", "note")
     if record.metadata.early_end or is_kept:
         return
     timeouts = sum(op.error in TIMED_OUT for op in events)
-    remark = f"; {timeouts:,} timed out" if timeouts else ""
-    yield Finding(
-        f"The clients could not keep the rate: asked for {options.rate:,g}/s, reached "
-        f"{invocations / options.time_limit:,.1f}/s{remark}.",
-        severity="note",
-    )
+    reached = invocations / options.time_limit
+    details = {"rate": options.rate, "reached": reached, "timeouts": timeouts or None}
+    yield Finding("missed-rate", "note", details=details)
 
 
 def storm(record: Record) -> Iterator[Finding]:
@@ -105,9 +98,6 @@ def storm(record: Record) -> Iterator[Finding]:
     has_real_timeouts = record.metadata.unanswered and not record.options.simulate
     is_flood = per_second > FLOOD_PER_SECOND and has_real_timeouts
     if is_flood or times > max(STORM_PER_SECOND * seconds, STORM_PER_OPERATION * count):
-        yield Finding(
-            f"The nodes sent {per_op:,.0f} messages an operation, this one most often: {src} sent "
-            f"it to {dest} {times:,} times: {shorten(body, MAX_QUOTED_BODY_CHARS)}",
-            severity=record.cause_or("note") if is_flood else "note",
-            node=src,
-        )
+        details = {"per_op": per_op, "times": times, "output": shorten(body, MAX_QUOTED_BODY_CHARS)}
+        severity = record.cause_or("note") if is_flood else "note"
+        yield Finding("message-storm", severity, [src, dest], details=details)

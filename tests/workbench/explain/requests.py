@@ -5,27 +5,32 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
 
-from workbench.clock import MILLISECOND, SECOND
-from workbench.model.finding import Finding
+from workbench.clock import MILLISECOND
+from workbench.model.finding import Code, Finding, Severity
 from workbench.model.history import clients, node_faults
-from workbench.model.journal import shown
-from workbench.model.protocol import SERVICE_TYPES, spelling_hint
+from workbench.model.journal import Envelope, shown
+from workbench.model.protocol import SERVICE_TYPES, spelling
 from workbench.model.record import Call, Record, RequestTimeout
-from workbench.workloads import describe_expected_reply
 
 CAS_ERROR_TEXT = re.compile("current value (.*) is not (.*)")  # the text of error 22
 PIPE_LAG = 300 * MILLISECOND  # a process may have read something so long before the bench saw it
-# Advice on flushing stdout, which these languages buffer if it is a pipe.
-HOW_TO_FLUSH = (
-    "(Python: print(text, flush=True), Go: writer.Flush(), Java: out.flush(), Ruby: $stdout.sync = "
-    "true, Perl: $| = 1, C: fflush(stdout))"
-)
+
+
+def _finding(
+    code: Code, node: str, *messages: Envelope, severity: Severity = "cause", **details: Any
+) -> Finding:
+    """Returns a finding about a node, at the time of the first of these messages."""
+    ids = [message.id for message in messages]
+    return Finding(code, severity, [node], messages=ids, time=messages[0].sent_at, details=details)
 
 
 def before_init(record: Record) -> Iterator[Finding]:
     """Reports the message that a node got before its init, if it did not answer the init."""
-    inbox = [message for message in record.messages if message.dest == record.metadata.node]
+    nodes = record.metadata.early_end.nodes if record.metadata.early_end else []
+    inbox = [message for message in record.messages if message.dest in nodes[:1]]
     inits = (message for message in inbox if message.type == "init")
     init = next((message for message in inits if record.is_client(message.src)), None)
     if not init or record.calls[init.id].reply:
@@ -35,27 +40,21 @@ def before_init(record: Record) -> Iterator[Finding]:
     if message := next(
         (message for message in arrivals if message.received_at[0] < init_time), None
     ):
-        yield Finding(
-            f"Before its init, {message.dest} got this message from {message.src}: {message.shown}",
-            "The real Maelstrom does that, too: until init comes, a node must keep such messages, "
-            "or ignore them",
-            node=message.dest,
-            time=message.received_at[0],
-            messages=(message.id,),
-        )
+        yield _finding("message-before-init", message.dest, message, sender=message.src)
 
 
 def unknown_to_a_service(record: Record) -> Iterator[Finding]:
     """Reports each request to a service that has a type which this service does not answer."""
     for request in record.messages:
         if request.dest in SERVICE_TYPES and request.type not in SERVICE_TYPES[request.dest]:
-            yield Finding(
-                f'{request.dest} does not answer a request of the type "{request.type}", which '
-                f"came from {request.src}: it knows {', '.join(SERVICE_TYPES[request.dest])}",
-                node=request.src,
-                time=request.sent_at,
-                messages=(request.id,),
-                topic=f"{request.dest} {request.type}",
+            yield _finding(
+                "unsupported-request",
+                request.src,
+                request,
+                case="service",
+                receiver=request.dest,
+                type=request.type,
+                supported=[*SERVICE_TYPES[request.dest]],
             )
 
 
@@ -68,13 +67,14 @@ def string_for_number(record: Record) -> Iterator[Finding]:
             value, expected = match.groups() if match else ("", "")
             number = value.strip('"')
             if value != expected and number == expected.strip('"') and number.isdecimal():
-                yield Finding(
-                    f"{request.src} sent {request.dest} a cas from {expected}, but the value is "
-                    f"{value}: a string never equals a number",
-                    node=request.src,
-                    time=request.sent_at,
-                    messages=(request.id, reply.id),
-                    topic="other type",
+                yield _finding(
+                    "cas-type-mismatch",
+                    request.src,
+                    request,
+                    reply,
+                    service=request.dest,
+                    expected=expected,
+                    actual=value,
                 )
 
 
@@ -84,14 +84,15 @@ def unknown_to_a_node(record: Record) -> Iterator[Finding]:
         request, reply = call.request, call.reply
         is_internal = record.is_node(request.src) and record.is_node(request.dest)
         if is_internal and reply and reply.type == "error" and reply.content.get("code") == 10:
-            yield Finding(
-                f"{request.dest} answered {request.type}, which came from {request.src}, with "
-                f"the error 10, {shown(reply.content.get('text'))}",
+            yield _finding(
+                "unsupported-request",
+                request.src,
+                request,
+                reply,
                 severity="note",
-                node=request.dest,
-                time=reply.sent_at,
-                messages=(request.id, reply.id),
-                topic=f"unknown {request.type}",
+                case="node",
+                receiver=request.dest,
+                type=request.type,
             )
 
 
@@ -126,30 +127,25 @@ def _needed_requests(record: Record) -> Iterator[tuple[RequestTimeout, Call]]:
 
 def _misaddressed_reply(record: Record, timeout: RequestTimeout, call: Call) -> Finding | None:
     """Reports a reply that has no in_reply_to, or a wrong one, or goes to the node itself."""
-    request = call.request
-    for message in record.sent_by(request.dest, request.sent_at, timeout.time):
+    request, node = call.request, call.request.dest
+    for message in record.sent_by(node, request.sent_at, timeout.time):
         id = message.in_reply_to
-        is_addressed_to_itself = (message.dest, id) == (request.dest, request.msg_id)
+        report = partial(_finding, "misaddressed-reply", node, message, client=request.src)
         if message.dest == request.src and not (type(id) is int and 0 < id <= request.msg_id):
-            defect = f"is {shown(id)}" if "in_reply_to" in message.content else "is missing"
-            mistake = f"{message.dest} a message whose in_reply_to {defect}; in a reply it must be "
-            mistake += f"{request.msg_id} (an integer), the msg_id"
-            advice = spelling_hint(["in_reply_to"], message.content)
-        elif (
-            is_addressed_to_itself
-            and message.type == f"{request.type}_ok"
-            and (
-                message.id not in record.request_by_reply  # else the node has asked itself, too
+            return report(
+                case="wrong-id" if "in_reply_to" in message.content else "no-id",
+                actual=shown(id),
+                expected=request.msg_id,
+                spelling=spelling("in_reply_to", message.content),
             )
-        ):
-            mistake, advice = f'itself a reply; its dest must be "{request.src}", the src', ""
-        else:
-            continue
-        text = f"{request.dest} sent {mistake} of the request{advice}: {message.shown}"
-        topic = f"{request.dest} mismatched"
-        return Finding(
-            text, node=request.dest, time=message.sent_at, messages=(message.id,), topic=topic
+        is_to_itself = (message.dest, id, message.type) == (
+            node,
+            request.msg_id,
+            f"{request.type}_ok",
         )
+        # A node may also have sent the same request to itself.
+        if is_to_itself and message.id not in record.request_by_reply:
+            return report(case="to-itself")
     return None
 
 
@@ -157,53 +153,49 @@ def _stuck_output(record: Record, timeout: RequestTimeout, call: Call) -> Findin
     """Reports a reply without a newline, a closed stdout, or a node that has printed nothing."""
     request, node = call.request, call.request.dest
     pipes = timeout.pipes[node]
+    report = partial(_finding, "stdout-stuck", node, request)
     if pipes.unended:
-        size = "1 byte" if pipes.unended == 1 else f"{pipes.unended:,} bytes"
-        why = f"{node} printed {size} on stdout without a newline at their end: {pipes.rest}"
-        hint = "end each message with a newline"
-    elif pipes.is_closed:
-        why, hint = f"{node} closed its stdout, so no reply can come", "keep it open"
-    elif request.type == "init" and not (
-        pipes.deaf_since is not None  # `_unread_input` tells it
+        return report(case="no-newline", size=pipes.unended, output=pipes.rest)
+    if pipes.is_closed:
+        return report(case="closed")
+    if request.type == "init" and not (
+        pipes.deaf_since is not None  # `_unread_input` reports this
         or record.sent_by(node, request.sent_at, timeout.time)
-        or f"{node} src" in record.metadata.live_findings  # it sent under other names
+        or any(finding.code == "wrong-source" for finding in record.metadata.live_findings)
     ):
-        why = f"nothing has come from its stdout. Answer init, and flush stdout {HOW_TO_FLUSH}"
-        hint = describe_expected_reply(request.content)
-    else:
-        return None
-    text = f"A request to {node} was not answered: {why}"
-    return Finding(text, hint, node=node, time=timeout.time, topic=node)
+        return report(case="silent")
+    return None
 
 
 def _unread_input(record: Record, timeout: RequestTimeout, call: Call) -> Finding | None:
-    """Reports a node that has read nothing since the request came, and those that it waits for."""
-    request, node, texts = call.request, call.request.dest, dict[str, str]()
+    """Reports a node that has not read stdin since the request arrived, and those it waits for.
+
+    The finding's "chain" has a map for each of these nodes: the time of its last read, the request
+    that it sent at that time, if any, and whether that request was answered.
+    """
+    request, node, chain = call.request, call.request.dest, dict[str, dict[str, Any]]()
     arrival = request.received_at[0] if request.received_at else timeout.time
-    while node in timeout.pipes and node not in texts:
+    while node in timeout.pipes and node not in chain:
         since = timeout.pipes[node].deaf_since
         if since is None or since > arrival + PIPE_LAG:
             break
         if _first_stop(record, node, arrival, timeout.time):
             break
-        texts[node] = f"{node} has read nothing from its stdin since {since / SECOND:.1f} s"
+        chain[node] = {"node": node, "since": since}
         messages = record.sent_by(node, 0, timeout.time)
         last_call = record.calls.get(messages[-1].id) if messages else None
         if not last_call or abs(last_call.request.sent_at - since) > PIPE_LAG:
             break
-        texts[node] += f", when it had sent {last_call.request.dest} {last_call.request.shown}"
-        if last_call.is_answered(timeout.time):
-            texts[node] += f", which {last_call.request.dest} has answered"
+        peer, is_answered = last_call.request.dest, last_call.is_answered(timeout.time)
+        chain[node] |= {"peer": peer, "request": last_call.request.shown, "answered": is_answered}
+        if is_answered:
             break
-        node = last_call.request.dest
-    if not texts:
+        node = peer
+    if not chain:
         return None
-    text = f"{request.dest} did not answer {request.shown} in time: {'; '.join(texts.values())}"
-    hint = "to get a reply, a node must go on reading" if ", when it had" in text else ""
-    if request.type == "init":
-        hint = "if it is still starting: let it start faster, or start fewer nodes"
-    ids, topic = (request.id,), f"{request.dest} deaf"
-    return Finding(text, hint, node=request.dest, time=request.sent_at, messages=ids, topic=topic)
+    links = [*chain.values()]
+    case = "starting" if request.type == "init" else "waiting" if "peer" in links[0] else None
+    return _finding("stdin-unread", request.dest, request, case=case, chain=links)
 
 
 def _stalled_handler(record: Record, timeout: RequestTimeout, call: Call) -> Finding | None:
@@ -219,14 +211,16 @@ def _stalled_handler(record: Record, timeout: RequestTimeout, call: Call) -> Fin
     if not last_call or not last_call.reply or not last_call.is_answered(timeout.time - PIPE_LAG):
         return None
     reply = last_call.reply
-    text = (
-        f"{node} did not answer {request.shown} in time: it got {reply.shown} from {reply.src} at "
-        f"{reply.received_at[0] / SECOND:.2f} s, and had sent nothing more by then"
+    return _finding(
+        "stalled-handler",
+        node,
+        request,
+        last_call.request,
+        reply,
+        type=request.type,
+        peer=reply.src,
+        received_at=reply.received_at[0],
     )
-    hint = f"send {request.type}_ok; if it still waits: go on handling what comes on stdin"
-    ids = request.id, last_call.request.id, reply.id
-    topic = f"{node} silent"
-    return Finding(text, hint, node=node, time=request.sent_at, messages=ids, topic=topic)
 
 
 def _absent_node(record: Record, timeout: RequestTimeout, call: Call) -> Finding | None:
@@ -237,18 +231,13 @@ def _absent_node(record: Record, timeout: RequestTimeout, call: Call) -> Finding
     request, node = call.request, call.request.dest
     if record.metadata.early_end:
         return None
+    report = partial(_finding, "node-unavailable", node, request)
     if request.lost:
-        text = f"{node} was down, and did not get {request.shown}"
-    elif not request.received_at or request.received_at[0] > timeout.time:
-        text = f"{node} had not yet got {request.shown} when its client gave up"
-    elif stop := _first_stop(record, node, request.received_at[0], timeout.time):
-        time, change = stop
-        moment = f"{time / SECOND:.2f} s"
-        text = f"{node} was {change} at {moment}, before it had answered {request.shown}"
-    else:
-        return None
-    topic = re.sub(r"\d+|\{.*", "0", text)
-    return Finding(text, node=node, time=request.sent_at, messages=(request.id,), topic=topic)
+        return report(case="down")
+    if not request.received_at or request.received_at[0] > timeout.time:
+        return report(case="undelivered")
+    stop = _first_stop(record, node, request.received_at[0], timeout.time)
+    return report(case=stop[1], stopped_at=stop[0]) if stop else None
 
 
 def _first_stop(record: Record, node: str, start: int, end: int) -> tuple[int, str] | None:

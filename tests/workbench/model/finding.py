@@ -1,44 +1,178 @@
-"""A finding: something that went wrong in a run, or that its user should know."""
+"""Findings: what went wrong in a run, or what its user should know.
+
+A finding is data. `report/diagnostics` has a template for each code and renders it as text.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
-from typing import Any
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any, Literal, get_args
 
 from workbench.model.edn import Keyword, keyed
 
-SEVERITIES = "cause", "reason", "warning", "note"  # in the order in which findings are told
+# Found in a history by the checker of its workload.
+HistoryCode = Literal[
+    "aborted-read",
+    "always-nil",
+    "changed-transaction",
+    "cycle-exists",
+    "cyclic-versions",
+    "dependency-cycle",
+    "dirty-update",
+    "duplicate",
+    "duplicate-elements",
+    "duplicate-id",
+    "echo-failed",
+    "echo-mismatch",
+    "empty-transaction-graph",
+    "future-read",
+    "garbage-read",
+    "impossible-count",
+    "incompatible-order",
+    "inconclusive",
+    "inconsistent-offsets",
+    "intermediate-read",
+    "internal",
+    "late-element",
+    "lost-element",
+    "lost-update",
+    "lost-write",
+    "model-violated",
+    "no-ok-operations",
+    "non-linearizable",
+    "non-repeatable-read",
+    "nonmonotonic-offsets",
+    "precommitted-read",
+    "repeated-element",
+    "skipped-messages",
+    "stale-read",
+    "uncheckable-history",
+    "unexpected-element",
+    "unordered-ids",
+    "unseen",
+    "vacuous-model",
+    "wrong-final-count",
+]
+# Raft's safety invariants. Each is also the name of a page of `make why`.
+RaftSafetyCode = Literal[
+    "commit-before-reply",
+    "election-restriction",
+    "log-matching",
+    "majority-vote",
+    "no-truncation",
+    "read-index",
+    "vote-once",
+    "vote-persisted",
+]
+RaftCode = Literal[
+    RaftSafetyCode,
+    "missing-heartbeats",
+    "next-index-underflow",
+    "no-backtracking",
+    "no-election",
+    "raft-unchecked",
+]
+# Found while the test runs: protocol violations, and events that stop the run.
+ProtocolCode = Literal[
+    "cannot-simulate",
+    "cannot-start",
+    "checker-bug",
+    "deadlock",
+    "duplicate-init-ok",
+    "interrupted",
+    "invalid-json",
+    "late-reply",
+    "late-reply-after-pause",
+    "line-too-long",
+    "malformed-message",
+    "malformed-reply",
+    "node-exited",
+    "setup-timeout",
+    "trailing-output",
+    "unknown-destination",
+    "unknown-operation",
+    "write-failed",
+    "wrong-source",
+]
+# Derived from the record of a whole run.
+RunCode = Literal[
+    "cas-type-mismatch",
+    "challenge-goals",
+    "failed-result",
+    "isolated-nodes",
+    "low-availability",
+    "many-failures",
+    "message-before-init",
+    "message-storm",
+    "misaddressed-reply",
+    "missed-rate",
+    "more-findings",
+    "never-ok",
+    "node-error",
+    "node-unavailable",
+    "stalled-handler",
+    "stdin-unread",
+    "stdout-stuck",
+    "strict-mode",
+    "unsupported-request",
+    "zero-rate",
+]
+Code = Literal[HistoryCode, RaftCode, ProtocolCode, RunCode]
+
+# In the order of reporting. A cause explains why operations failed, a reason explains why the
+# verdict is not valid, and a warning is a bug that Maelstrom tolerates.
+Severity = Literal["cause", "reason", "warning", "note"]
+SEVERITIES = get_args(Severity)
+SAFETY_CODES = {*get_args(HistoryCode), *get_args(RaftSafetyCode)}
 
 
 @dataclass(frozen=True)
 class Finding:
-    """A statement about a run, with a hint and the events that show the problem."""
+    """A problem and its evidence. The template of each code shows how it uses the fields.
 
-    text: str
-    hint: str = ""
-    # "cause": why operations failed. "reason": why the verdict is not valid. "warning": a fault
-    # that the real Maelstrom accepts. "note": anything else.
-    severity: str = "cause"
-    node: str = ""
+    `details` holds EDN values that only this code needs. Three names are shared: "case" selects a
+    variant of the template, "type" is the type of a request or an anomaly, and "output" is an
+    excerpt of what a node printed.
+    """
+
+    code: Code
+    severity: Severity = "reason"
+    nodes: list[str] = field(default_factory=list)
+    keys: list[Any] = field(default_factory=list)
+    values: list[Any] = field(default_factory=list)
+    operations: list[int] = field(default_factory=list)  # indices of events in the history
+    messages: list[int] = field(default_factory=list)  # ids in the journal
     time: int | None = None  # ns
-    operations: tuple[int, ...] = ()  # indices in the history
-    messages: tuple[int, ...] = ()  # ids
-    topic: str = ""  # of the findings with the same cause and topic, only the first is told
-    count: int = 1
-    missing: bool = False  # whether it reports a lack that later operations could still fill
-    is_safety: bool = False  # whether it reports wrong data, or a violated safety invariant of Raft
+    count: int = 1  # occurrences, of which the other fields describe the first
+    details: Mapping[str, Any] = field(default_factory=dict)
 
-    @classmethod
-    def from_fields(cls, fields: Mapping[str, Any]) -> Finding:
-        """Makes a finding from the fields that a file has, with lists in place of tuples."""
-        finding = cls(**fields)
-        return replace(finding, operations=(*finding.operations,), messages=(*finding.messages,))
+    @property
+    def is_safety(self) -> bool:
+        """Whether the finding is about the clients' data or one of Raft's safety invariants."""
+        return self.code in SAFETY_CODES
+
+    def with_details(self, **details: Any) -> Finding:
+        return replace(self, details={**self.details, **details})
 
     def to_edn(self) -> dict[Keyword, Any]:
-        """Returns the fields that are not empty, for results.edn."""
-        return keyed({name: value for name, value in vars(self).items() if value})
+        """Returns the non-empty fields as an EDN map."""
+        fields = {**vars(self), "details": keyed(self.details)}
+        return keyed({name: value for name, value in fields.items() if value not in (None, [], {})})
 
-    def __str__(self) -> str:
-        more = f"\nand {self.count - 1:,} more" if self.count > 1 else ""
-        return self.text + (f"\n{self.hint}" if self.hint else "") + more
+    @classmethod
+    def from_edn(cls, form: Mapping[Keyword, Any]) -> Finding:
+        """The inverse of `to_edn`. Ignores entries that are not fields."""
+        fields = {key.name: form[key] for key in form if key.name in cls.__dataclass_fields__}
+        details = {key.name: value for key, value in fields.pop("details", {}).items()}
+        return cls(**fields, details=details)
+
+
+def merged(findings: Iterable[Finding]) -> list[Finding]:
+    """Keeps the first finding of each code, severity, case and type, with the total count."""
+    firsts: dict[tuple[Any, ...], Finding] = {}
+    for finding in findings:
+        kind = finding.code, finding.severity, *map(finding.details.get, ("case", "type"))
+        first = firsts.get(kind)
+        firsts[kind] = replace(first, count=first.count + finding.count) if first else finding
+    return [*firsts.values()]

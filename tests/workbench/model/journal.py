@@ -26,7 +26,7 @@ MAX_MESSAGES_KEPT = 200_000  # half from the start of the run, half from its end
 MAX_BODY_CHARS = 1_000  # in messages.jsonl
 MAX_TOTAL_BODY_CHARS = 20_000_000  # in memory; beyond this, bodies are cut to MAX_BODY_CHARS
 MAX_TYPE_CHARS = 60
-MAX_QUOTED_BODY_CHARS = 300  # in a sentence
+MAX_QUOTED_BODY_CHARS = 300  # in a diagnostic
 # Made once: making an encoder is slow.
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
 
@@ -51,9 +51,6 @@ class Envelope:
     in_reply_to: Any = None
     lost: str = ""  # the fault that lost it, or "down" if its receiver was dead
     is_whole: bool = True  # False if only an excerpt of the body was kept, which may be JSON, too
-
-    def __str__(self) -> str:
-        return f"{self.src} sent {self.dest} {self.shown}"
 
     @property
     def content(self) -> Body:

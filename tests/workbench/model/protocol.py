@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Protocol
 
 from workbench.clock import Stop
 from workbench.model.edn import Keyword
+from workbench.model.finding import Code, Finding, Severity
 
 Body = dict[str, Any]
 Message = dict[str, Any]
@@ -47,23 +47,35 @@ class Refused(Exception):
 
 
 class Malformed(ValueError):
-    """A reply breaks the rules of its workload; the text says how."""
+    """A reply does not have the form that its workload requires.
+
+    The arguments are the details of a "malformed-reply" finding; its template lists the cases.
+    """
+
+    def __init__(self, case: str, **details: Any) -> None:
+        self.details = {"case": case, **details}
 
 
 class Crashed(Exception):
     """Raised by an operation to end with an unknown outcome, and to end its client."""
 
 
-class ProtocolViolation(Stop):
-    """A node has broken a rule of the protocol, so the run is invalid."""
+class RunFailure(Stop):
+    """Stops the run with a finding about these nodes."""
 
-    def __init__(self, why: str, node_id: str = "", topic: str = "") -> None:
-        super().__init__(why, node_id)
-        self.topic = topic  # that of its finding
+    def __init__(
+        self, code: Code, *nodes: str, severity: Severity = "reason", **details: Any
+    ) -> None:
+        super().__init__(code, details)
+        self.finding = Finding(code, severity, [*nodes], details=details)
 
 
-class Aborted(Stop):
-    """The run cannot go on, so there is no verdict."""
+class ProtocolViolation(RunFailure):
+    """A node violated the protocol, so the run is invalid."""
+
+
+class Aborted(RunFailure):
+    """The run cannot continue, so there is no verdict."""
 
 
 class Client(Protocol):
@@ -80,23 +92,18 @@ class Client(Protocol):
 
 
 def expect(reply: Body, type: str, keys: set[str]) -> None:
-    """Checks that a reply has this type, and no keys but these and the protocol's own."""
+    """Raises Malformed unless a reply has this type and, besides the protocol's, only `keys`."""
     if reply.get("type") != type:
-        detail = f"not {json.dumps(reply['type'])}" if "type" in reply else "but it has none"
-        raise Malformed(f'its type must be "{type}", {detail}')
-    if missing_keys := sorted(keys - reply.keys()):
-        hint = spelling_hint(missing_keys, reply)
-        raise Malformed(f'the field "{missing_keys[0]}" is missing from the body{hint}')
-    if extra_keys := sorted(reply.keys() - keys - {"type", "msg_id", "in_reply_to"}):
-        fields = ", ".join(f'"{field}"' for field in extra_keys)
-        noun = "fields" if len(extra_keys) > 1 else "field"
-        raise Malformed(f"remove the {noun} {fields} from the body")
+        raise Malformed("wrong-type", expected_type=type)
+    if missing := sorted(keys - reply.keys()):
+        raise Malformed("missing-field", field=missing[0], spelling=spelling(missing[0], reply))
+    if extra := sorted(reply.keys() - keys - {"type", "msg_id", "in_reply_to"}):
+        raise Malformed("extra-fields", fields=extra)
     if reply.get("msg_id", 0).__class__ is not int:
-        raise Malformed("its msg_id must be an integer")
+        raise Malformed("not-an-integer", field="msg_id")
 
 
-def spelling_hint(fields: Iterable[str], keys: Iterable[str]) -> str:
-    """Returns a hint for each field that `keys` misspells, such as InReplyTo for in_reply_to."""
-    spellings = {name.lower().replace("_", ""): name for name in keys}
-    pairs = [(name, spellings.get(name.replace("_", ""), name)) for name in fields]
-    return "".join(f'; write "{name}", not "{other}"' for name, other in pairs if other != name)
+def spelling(field: str, keys: Iterable[str]) -> str | None:
+    """Returns a key that misspells `field`, such as InReplyTo for in_reply_to."""
+    matches = (key for key in keys if key.lower().replace("_", "") == field.replace("_", ""))
+    return next((key for key in matches if key != field), None)

@@ -12,7 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from workbench.model.finding import Finding
+from workbench.model.finding import Finding, Severity
 from workbench.model.history import Op, Pair, clients, paired, shorten
 from workbench.model.journal import Envelope, Journal
 from workbench.model.options import Options
@@ -55,20 +55,19 @@ class Metadata:
     """The data of a run that no other file holds. metadata.json stores it with the options."""
 
     unanswered: list[RequestTimeout] = field(default_factory=list)  # the first time-outs of the run
-    live_findings: dict[str, Finding] = field(default_factory=dict)  # by topic
+    live_findings: list[Finding] = field(default_factory=list)  # found while the test ran
     checker_findings: list[Finding] = field(default_factory=list)
     clients: list[str] = field(default_factory=list)  # the client's id for each history event
-    violation: Finding | None = None  # the rule that a node has broken; the run is invalid then
-    crash: str = ""  # why the run was aborted
-    interruption: str = ""  # the signal that interrupted the run, and when
+    violation: Finding | None = None  # a protocol violation or, with --strict, the first warning
+    abort: Finding | None = None  # why the run could not continue
+    interruption: Finding | None = None
     start: int = 0  # ns; when operations may start
     end: int = 0  # ns; when the run ended
-    node: str = ""  # the node that ended the run, by a broken rule or with its process
 
     @property
-    def early_end(self) -> str:
-        """Why the run ended early; "" if it did not."""
-        return self.violation.text if self.violation else self.crash or self.interruption
+    def early_end(self) -> Finding | None:
+        """The finding that stopped the run, if any."""
+        return self.violation or self.abort or self.interruption
 
 
 @dataclass
@@ -123,8 +122,8 @@ class Record:
         valid = get(self.results, "valid?")
         return valid if isinstance(valid, bool) else None
 
-    def cause_or(self, severity: str) -> str:
-        """Returns the severity of a node's fault: "cause" in an invalid run, else `severity`."""
+    def cause_or(self, severity: Severity) -> Severity:
+        """Returns the severity for a node's bug: "cause" in an invalid run, else `severity`."""
         return "cause" if self.valid is False else severity
 
     def is_node(self, name: str) -> bool:
@@ -201,6 +200,11 @@ class Record:
         messages = self._sent.get(name, [])
         first = bisect_left(messages, start, key=lambda message: message.sent_at)
         return messages[first : bisect_right(messages, end, key=lambda message: message.sent_at)]
+
+    @CachedQuery
+    def events(self) -> dict[int, Op]:
+        """The events of the history, by index."""
+        return {op.index: op for op in self.history}
 
     @CachedQuery
     def operations(self) -> dict[int, Pair]:

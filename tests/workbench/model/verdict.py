@@ -1,18 +1,16 @@
-"""The verdict of a checker, and helpers to word it."""
+"""The verdict of a checker, and constructors for its findings."""
 
 from __future__ import annotations
 
 import re
-from collections import defaultdict
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from workbench.clock import SECOND
 from workbench.model import edn
 from workbench.model.edn import Keyword, Symbol, keyed
-from workbench.model.finding import Finding
-from workbench.model.history import Op, Operation, shorten
+from workbench.model.finding import Code, Finding, merged
+from workbench.model.history import Op, shorten
 
 Results = dict[Keyword, Any]
 
@@ -20,9 +18,7 @@ VALID = Keyword("valid?")
 UNKNOWN = Keyword("unknown")
 VERDICT_WORDS = {True: "valid", False: "invalid", None: "unknown"}
 
-MAX_KINDS_PER_SEVERITY = 8  # findings are of one kind if their texts differ only in numbers
-MAX_EXAMPLES_PER_KIND = 2
-MAX_ENTRY_CHARS = 100  # of an entry of the results, quoted in a sentence
+MAX_ENTRY_CHARS = 100
 MAX_ALL_ENTRIES_CHARS = 600
 # Lists of faults in the results of a checker, and the names of these faults.
 ANOMALY_BY_ENTRY = {
@@ -35,49 +31,40 @@ ANOMALY_BY_ENTRY = {
 
 @dataclass(frozen=True)
 class Verdict:
-    """The judgement of a checker on a history."""
+    """The result of checking a history."""
 
     valid: bool | None  # None if unknown
-    results: Results  # the map that Maelstrom prints under :workload
-    # Reasons say why the history is invalid or unknown. Warnings tell of faults that Jepsen's
-    # checker overlooks, and do not change `valid`.
+    # The map that Maelstrom prints under :workload. Where results.edn has a message, this map has
+    # the Finding.
+    results: Results
+    # Reasons explain an invalid or unknown verdict. Warnings are anomalies that Jepsen's checker
+    # misses; they do not affect `valid`.
     findings: list[Finding] = field(default_factory=list)
-    # Drawings and explanations: text files for the folder of the run, by their path there.
-    files: dict[str, str] = field(default_factory=dict)
+    # The data for the checker's files, by path in the run's folder. See `report.drawing.file_text`.
+    files: dict[str, Any] = field(default_factory=dict)
 
     @classmethod
     def of(
         cls,
         valid: bool | None,
         entries: Mapping[str, Any],
-        findings: Sequence[Finding] = (),
-        files: dict[str, str] | None = None,
+        findings: Iterable[Finding] = (),
+        files: dict[str, Any] | None = None,
     ) -> Verdict:
-        """Makes a verdict. Its results hold the entries and a few examples of the findings."""
+        """Builds a verdict whose results hold `entries` and one example of each kind of finding."""
         results = keyed({"valid?": UNKNOWN if valid is None else valid, **entries})
-        selection: list[Finding] = []
-        for severity, name in ("reason", "why"), ("warning", "warnings"):
-            kinds = defaultdict[str, list[Finding]](list)  # by their text without its numbers
-            for finding in findings:
-                if finding.severity == severity:
-                    kinds[re.sub(r"[\d.,-]+", "", finding.text)].append(finding)
-            examples: list[Finding] = []
-            for kind in [*kinds.values()][:MAX_KINDS_PER_SEVERITY]:
-                *first, last = kind[:MAX_EXAMPLES_PER_KIND]
-                omitted = len(kind[MAX_EXAMPLES_PER_KIND:])
-                examples += [*first, replace(last, count=last.count + omitted)]
-            if examples:
-                results[Keyword(name)] = [finding.text for finding in examples]
-            selection += examples
-        return cls(valid, results, selection, files or {})
+        verdict = cls(valid, results, merged(findings), files or {})
+        examples = {"why": verdict.reasons, "warnings": verdict.warnings}
+        results |= keyed({name: group for name, group in examples.items() if group})
+        return verdict
 
     @property
-    def why(self) -> list[str]:
-        return [finding.text for finding in self.findings if finding.severity == "reason"]
+    def reasons(self) -> list[Finding]:
+        return [finding for finding in self.findings if finding.severity == "reason"]
 
     @property
-    def warnings(self) -> list[str]:
-        return [finding.text for finding in self.findings if finding.severity == "warning"]
+    def warnings(self) -> list[Finding]:
+        return [finding for finding in self.findings if finding.severity == "warning"]
 
     @property
     def anomalies(self) -> list[str]:
@@ -92,19 +79,22 @@ class Verdict:
         return [name for entry, name in ANOMALY_BY_ENTRY.items() if get(self.results, entry)]
 
 
-def reason(text: str, *events: Op) -> Finding:
-    """Returns a finding on why a history is invalid or unknown, with the events as evidence."""
-    return Finding(text, severity="reason", operations=tuple(op.index for op in events))
+def reason(
+    code: Code,
+    *events: Op,
+    keys: Iterable[Any] = (),
+    values: Iterable[Any] = (),
+    count: int = 1,
+    **details: Any,
+) -> Finding:
+    """Returns a reason for an invalid or unknown verdict, with `events` as its evidence."""
+    indices = [op.index for op in events]
+    return Finding(code, "reason", [], [*keys], [*values], indices, count=count, details=details)
 
 
-def missing(text: str, *events: Op) -> Finding:
-    """Returns a reason about missing data, which a longer run might still have shown."""
-    return replace(reason(text, *events), missing=True)
-
-
-def warning(text: str, *events: Op) -> Finding:
-    """Returns a finding on a fault that leaves the history valid."""
-    return replace(reason(text, *events), severity="warning", is_safety=True)
+def warning(code: Code, *events: Op, **fields: Any) -> Finding:
+    """Like `reason`, for an anomaly that does not affect the verdict."""
+    return replace(reason(code, *events, **fields), severity="warning")
 
 
 def merge(verdicts: Iterable[Any]) -> bool | None:
@@ -124,19 +114,19 @@ def get(results: Any, *names: Any) -> Any:
     return results
 
 
-def invalid_parts(results: Results, path: str = "") -> Iterator[str]:
-    """Yields the innermost parts that are not valid, with their entries.
+def invalid_parts(results: Results, path: str = "") -> Iterator[Finding]:
+    """Yields a finding for each innermost part of the results that is not valid.
 
-    The real Maelstrom's results have no sentences, but entries such as `:lost [17]`.
+    Maelstrom's own results have no findings, only entries such as `:lost [17]`.
     """
     verdict = get(results, "valid?")
     if verdict is True:
         return
     inner = [
-        text
+        finding
         for key, item in results.items()
         if isinstance(item, dict)
-        for text in invalid_parts(item, f"{path} {str(key).removeprefix(':')}")
+        for finding in invalid_parts(item, f"{path} {str(key).removeprefix(':')}")
     ]
     entries = [
         f"{key} {shorten(edn.dumps(item), MAX_ENTRY_CHARS)}"
@@ -146,30 +136,20 @@ def invalid_parts(results: Results, path: str = "") -> Iterator[str]:
     if inner or verdict is None:
         yield from inner
     else:
-        yield f"{path.strip() or 'results'}: {shorten(', '.join(entries), MAX_ALL_ENTRIES_CHARS)}"
+        excerpt = shorten(", ".join(entries), MAX_ALL_ENTRIES_CHARS)
+        yield reason("failed-result", part=path.strip(), entries=excerpt)
 
 
-def type_change_note(value: Any, written: Container[Any], *key: Any) -> str:
-    """Returns a clause saying that a value was written as an integer; "" if it was not.
+def type_change(value: Any, written: Container[Any], *key: Any) -> dict[str, Any]:
+    """Returns the details for a value that was written as an integer but read as another type.
 
-    Some languages turn integers into strings, for example as keys of an object, or into floats.
-    `value` is an identity. `written` has values or, with a key, pairs of a key and a value.
+    Some languages convert integers to floats, or to strings when they are the keys of an object.
+    `value` is an identity. `written` holds values or, if a key is given, (key, value) pairs.
+    Returns {} if no such integer was written.
     """
-    number = original_integer(value)
-    write = (*key, number) if key else number
-    if number is None or write not in written:
-        return ""
-    kind = "string" if isinstance(value, str) else "float"
-    return f": it was the integer {number}, and has become a {kind}"
-
-
-def original_integer(value: Any) -> int | None:
-    """Returns the integer that a string or a float may have been. `value` is an identity."""
     match = re.fullmatch(r"([0-9]{1,18})(\.0)?", str(value))
-    return int(match[1]) if match and isinstance(value, str | Symbol) else None
-
-
-def at(op: Op | Operation) -> str:
-    """Formats the index and any time of an event, or of an operation's invocation."""
-    time, index = (op.time, op.index) if isinstance(op, Op) else (op.start, op.start_index)
-    return f"at {time / SECOND:.3f} s (event {index})" if time else f"at event {index}"
+    if not (match and isinstance(value, str | Symbol)):
+        return {}
+    number = int(match[1])
+    details = {"integer": number, "read_as": "string" if isinstance(value, str) else "float"}
+    return details if ((*key, number) if key else number) in written else {}

@@ -140,7 +140,7 @@ class Progress(Observer):
         start = now()
         while (elapsed := now() - start) < self._record.options.time_limit:
             if self._console.lost:  # nobody can read the output any more
-                raise Aborted(f"stdout cannot be written to: {self._console.lost.strerror}")
+                raise Aborted("write-failed", file="stdout", error=self._console.lost.strerror)
             faults = ", ".join(f"{name}: {label}" for name, label in active_faults.items())
             self._console.progress(self.line(int(elapsed * SECOND), faults))
             await asyncio.sleep(self._console.progress_interval)

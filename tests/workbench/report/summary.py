@@ -1,4 +1,4 @@
-"""The table at the end of a run: its operations by kind and outcome, and their latencies."""
+"""The summary of a run: a table of its operations, its diagnostics, and its results."""
 
 from __future__ import annotations
 
@@ -8,10 +8,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from workbench.clock import milliseconds
+from workbench.explain import witness
+from workbench.explain.notes import isolated_nodes
+from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
 from workbench.model.history import OUTCOMES, Op, Operation, clients, operations, outcome
 from workbench.model.record import Record
 from workbench.model.verdict import Results, get
+from workbench.report.diagnostics import render, rendered
 from workbench.store import folder as store
 from workbench.workloads import workload_of
 
@@ -100,12 +104,27 @@ def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
     if table := summary(record.history, record.results):
         yield "\n".join(["", *table, *filter(None, [workload_of(record.options).remark]), ""])
     for finding in findings:
-        is_warning = finding.severity == "warning" and record.valid is not False
-        text = f"Warning: {finding}" if is_warning else str(finding)
+        text = render(finding, record)
         yield f"{text}\n" if finding.severity == "cause" else text
     if record.valid and any(finding.severity == "warning" for finding in findings):
-        yield "As in the real Maelstrom, a warning does not fail the test. With --strict it does."
+        yield "Warnings do not affect the verdict unless you pass --strict."
     if drawings := store.drawings(record.folder):
         more = f" and {len(drawings) - 1:,} more" if len(drawings) > 1 else ""
         folder = record.folder.relative_to(Path.cwd())
-        yield f"The reasons are drawn in {folder}/{drawings[0]}{more}."
+        yield f"Diagram: {folder}/{drawings[0]}{more}"
+
+
+def describe_failure(record: Record) -> str:
+    """Returns the first reason for a failure, for display next to its trace."""
+    findings = filter(None, [witness.first_reason(record), *isolated_nodes(record)])
+    return "\n".join(render(finding, record, label=False) for finding in findings)
+
+
+def results_map(record: Record, findings: Sequence[Finding] = ()) -> Results:
+    """Returns the content of results.edn: the findings as data and text, and then the results."""
+    forms = [finding.to_edn() | {Keyword("text"): finding} for finding in findings]
+    # The verdict must stay the last entry, where `serve` looks for it.
+    results: Results = rendered(
+        ({Keyword("findings"): forms} if forms else {}) | record.results, record
+    )
+    return results

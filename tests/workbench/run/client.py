@@ -89,11 +89,11 @@ class Client:
 
 
 class Completion(NamedTuple):
-    """How an operation has ended. `problem` says how the reply broke the protocol, or ""."""
+    """The outcome of an operation, and what was wrong with its reply, if anything."""
 
     type: str  # "ok", "fail" or "info"
     error: Any = None
-    problem: str = ""
+    problem: Malformed | None = None
 
 
 def completion(error: Exception, is_read: bool, catches_errors: bool) -> Completion:
@@ -108,20 +108,18 @@ def completion(error: Exception, is_read: bool, catches_errors: bool) -> Complet
         case Crashed():
             return Completion("info")
         case Malformed():
-            return Completion("info", MALFORMED, str(error))
+            return Completion("info", MALFORMED, error)
         case NoReply() if catches_errors:
             return Completion(indefinite_type, NET_TIMEOUT)
         case NoReply():
             return Completion("info", f"{INDETERMINATE_PREFIX}Client read timeout")
         case Refused():
             reply, code = error.reply, error.reply.get("code")
-            problem, name, is_definite = "", "unknown", False
+            problem, name, is_definite = None, "unknown", False
             if type(code) is int:
                 name, is_definite = ERRORS.get(code, (name, is_definite))
-            elif "code" in reply:  # an error may hold anything, in Maelstrom
-                problem = f"the code of an error must be an integer, not {code!r:.60}"
-            else:
-                problem = "an error must have a code, an integer; this one has none"
+            else:  # Maelstrom accepts any code, or none
+                problem = Malformed("error-code")
             if not catches_errors:
                 return Completion("info", _exception_text(code, name, is_definite, reply), problem)
             details = [Keyword(name), reply.get("text")]

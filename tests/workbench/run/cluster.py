@@ -10,16 +10,15 @@ from pathlib import Path
 
 from workbench.clock import Tasks, seeded_rng
 from workbench.model.options import DATA_DIR_VARIABLE
-from workbench.model.protocol import Aborted, Malformed, Message, NoReply, Refused
+from workbench.model.protocol import Malformed, Message, NoReply, Refused
 from workbench.model.record import Pipes, Record
-from workbench.run import validation as advice
 from workbench.run.client import Client
 from workbench.run.guard import guard
 from workbench.run.network import Network
 from workbench.run.observer import Observer
 from workbench.run.process import Process
 from workbench.run.simulation import SimulatedNode
-from workbench.run.validation import Advice
+from workbench.run.validation import Validator, setup_failure
 from workbench.store.node_log import NodeLog
 
 INIT_TIMEOUT_SECONDS = 10.0
@@ -35,7 +34,7 @@ class InitClient(Client):
     def _receive(self, message: Message) -> None:
         super()._receive(message)
         if self._pending_reply and self._pending_reply.done():
-            self._network.close_client(self.client_id, advice.HAD_INIT)
+            self._network.close_client(self.client_id, "init")
 
 
 class Cluster:
@@ -48,7 +47,7 @@ class Cluster:
         self,
         record: Record,
         network: Network,
-        advice: Advice,
+        validator: Validator,
         tasks: Tasks,
         observer: Observer,
         on_timeout: Callable[[Client], object],
@@ -57,7 +56,7 @@ class Cluster:
         self.node_ids, self.network = options.node_ids, network
         self.starting: set[str] = set()  # nodes that have not answered their init yet
         self.nodes: dict[str, Process | SimulatedNode] = {}
-        self._options, self._advice, self._tasks = options, advice, tasks
+        self._options, self._validator, self._tasks = options, validator, tasks
         self._observer, self._on_timeout, self._folder = observer, on_timeout, folder
         # Simulated nodes are not processes, and need no guard.
         self._guard = None if options.simulate else guard()
@@ -113,9 +112,9 @@ class Cluster:
         try:
             reply = await client.ask("init", {"node_id": node_id, "node_ids": self.node_ids})
             if reply.get("type") != "init_ok":  # any other fields are fine, as in Maelstrom
-                raise Malformed('its type must be "init_ok"')
+                raise Malformed("wrong-type", expected_type="init_ok")
         except (NoReply, Refused, Malformed) as error:
-            raise Aborted(advice.describe_failed_start(client, error), node_id) from error
+            raise setup_failure(client, error) from error
         self.starting.discard(node_id)
 
     async def kill(self, node_id: str) -> None:
@@ -127,7 +126,7 @@ class Cluster:
         """Pauses a node. Returns False for a starting node: the real nemesis waits for init_ok."""
         if node_id in self.starting:
             return False
-        self._advice.paused.add(node_id)
+        self._validator.paused.add(node_id)
         self.nodes[node_id].pause()
         self.nodes[node_id].log.mark("paused")
         return True
@@ -157,7 +156,7 @@ class Cluster:
                     node.abort_if_exited()
 
     def _on_stdout(self, node_id: str, line: bytes) -> None:
-        if message := self._advice.parse(node_id, line):
+        if message := self._validator.parse(node_id, line):
             self.network.send(message)
 
 

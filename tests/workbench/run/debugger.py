@@ -83,7 +83,7 @@ class Debugger(pdb.Pdb):
                 )
             super().interaction(*where)
         if Debugger.quit_loop is loop:
-            end = Interrupted("the user at a breakpoint")  # as Ctrl-C does: the results are written
+            end = Interrupted("the debugger")  # as Ctrl-C does: the results are written
             loop.call_exception_handler({"exception": end})
 
     def do_quit(self, arg: str) -> bool | None:

@@ -87,7 +87,7 @@ class Network:
         self.cuts: dict[str, Grudge] = {}
         self.chances: dict[str, float] = {}
         self.clients: dict[str, Receive] = {}  # by id
-        self.closed: dict[str, str] = {}  # clients that have left, each with the reason
+        self.closed: dict[str, str] = {}  # by client that has left: see `close_client`
         self.services: set[str] = set()
         self._inboxes: dict[str, Inbox] = {}
         self._ids, self._tie_breakers = count(), count()
@@ -104,10 +104,13 @@ class Network:
         self.clients[client_id] = receive
         return client_id
 
-    def close_client(self, client_id: str, why: str) -> None:
-        """Removes a client. A node that answers the client afterwards breaks the protocol."""
+    def close_client(self, client_id: str, after: str) -> None:
+        """Removes a client after "init", a "timeout" or an "unknown-outcome".
+
+        A later message to this client is a protocol violation.
+        """
         del self.clients[client_id]
-        self.closed[client_id] = why
+        self.closed[client_id] = after
 
     def expect(self, server: str) -> None:
         """Adds a server. Its messages are queued until `start`."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import fcntl
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -14,16 +16,20 @@ import termios
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from workbench.clock import SECOND, now
+from workbench.model.history import shorten
 from workbench.model.protocol import Aborted, Message
-from workbench.model.record import Pipes
-from workbench.run import validation as advice
+from workbench.model.record import MAX_EXCERPT_CHARS, Pipes
 from workbench.run.guard import Guard
+from workbench.run.validation import excerpt
+from workbench.store import tracebacks
 from workbench.store.node_log import NodeLog
 
 STDIN_STALL_SECONDS = 0.5  # a node that leaves input unread for this long counts as deaf
+MAX_STDERR_LINES = 10  # quoted when a node exits
 READ_BYTES = 1 << 16
 MAX_LINE_BYTES = 200_000_000  # keeps an endless line on stdout from filling the memory
 # Writes JSON as Maelstrom does (cheshire), without blanks and with \u only where it must be: a node
@@ -114,8 +120,7 @@ class Process:
                 preexec_fn=self._guard.join,
             )
         except OSError as error:
-            why = advice.describe_exec_error(self._command[0], error)
-            raise Aborted(f"cannot run {self._command[0]}: {why}") from error
+            raise _start_failure(self._command[0], error) from error
         self.log.started()
         assert process.stdin
         os.set_blocking(process.stdin.fileno(), False)
@@ -184,9 +189,7 @@ class Process:
         self._track_stdin()
         if self._process and (status := self._process.poll()) is not None:
             self._end()
-            last_words = self.log.last_words()
-            why = advice.describe_exit(self.node_id, status, last_words, self._command[0])
-            raise Aborted(why, self.node_id)
+            raise exit_failure(self.node_id, status, self.log.last_words(), self._command[0])
 
     def _signal(self, number: int) -> None:
         """Sends a signal to the process and its children."""
@@ -240,12 +243,58 @@ class Process:
     def _on_stdout_end(self) -> None:
         """Called when stdout has ended, mostly together with the process, or a line is endless."""
         if len(self.stdout.partial_line) > MAX_LINE_BYTES:
-            raise Aborted(
-                f"{self.node_id} printed more than {MAX_LINE_BYTES:,} bytes on stdout without a "
-                "newline: end each message with a newline"
-            )
+            raise Aborted("line-too-long", self.node_id, limit=MAX_LINE_BYTES)
         self.has_closed_stdout = True
         if self._process:
             with suppress(subprocess.TimeoutExpired):
                 self._process.wait(0.1)
             self.abort_if_exited()
+
+
+def _start_failure(program: str, error: OSError) -> Aborted:
+    """Returns the error for a program that cannot be executed. Its output is its first line."""
+    first_line = b""
+    with suppress(OSError), open(program, "rb") as file:
+        first_line = file.readline(MAX_EXCERPT_CHARS)
+    return Aborted(
+        "cannot-start",
+        program=program,
+        case={errno.ENOENT: "no-interpreter", errno.ENOEXEC: "no-shebang"}.get(error.errno or 0),
+        error=error.strerror or str(error),
+        output=excerpt(first_line),
+    )
+
+
+def exit_failure(node_id: str, status: int, stderr: Sequence[str], program: str) -> Aborted:
+    """Returns the error for a process that exited. A negative `status` is a signal's number."""
+    lines = [shorten(line, MAX_EXCERPT_CHARS) for line in stderr[-MAX_STDERR_LINES:]]
+    error, location = [tracebacks.Failure("", ""), *tracebacks.failures(stderr)][-1]
+    signals = {-number.value: number.name for number in signal.Signals}
+    return Aborted(
+        "node-exited",
+        node_id,
+        case=None if error else "stderr" if lines else "silent",
+        status=status if status >= 0 else None,
+        signal=signals.get(status, f"signal {-status}") if status < 0 else None,
+        error=shorten(error, MAX_EXCERPT_CHARS),
+        location=location,
+        output="\n".join(lines),
+        program=program,
+        **_misplaced_file(lines, Path(program).parent),
+    )
+
+
+def _misplaced_file(stderr: Sequence[str], program_dir: Path) -> dict[str, Any]:
+    """Finds a relative path on stderr that exists beside the program or in the user's directory.
+
+    Nodes run in the temporary directory, where the path does not resolve. A source position such as
+    main.go:12 does not count as a path. Returns the details for a hint, or {}.
+    """
+    cwd = tempfile.gettempdir()
+    for word in re.split(r"[\s'\"`()]+|:(?!\d)", "\n".join(stderr)):
+        name = word.removeprefix(f"{cwd}/")  # some runtimes print the absolute path
+        is_path = re.search(r"[./]\w", name) and not name.startswith("/")
+        for folder in (program_dir, Path.cwd()) if is_path else ():
+            if os.path.exists(folder / name) and not os.path.exists(f"{cwd}/{name}"):
+                return {"file": name, "folder": str(folder), "cwd": cwd}
+    return {}

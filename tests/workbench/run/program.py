@@ -24,7 +24,7 @@ from typing import Any
 
 from workbench.clock import SECOND, now
 from workbench.model.protocol import Aborted
-from workbench.run.virtual_node import Lock, refuse, sleep
+from workbench.run.virtual_node import Lock, sleep
 
 OVERRIDES_GLOBAL = "__constants__"  # name of the global that overrides a program's constants
 REAL_SEED, REAL_START = random.Random.seed, threading.Thread.start  # before they are replaced
@@ -35,7 +35,7 @@ def run(path: str, constants: Mapping[str, float]) -> None:
     """Runs a program with these constants. The caller must have put the stand-ins in place."""
     code, names = compile_program(Path(path).read_bytes(), path)
     if missing := constants.keys() - names:
-        raise Aborted(f"cannot run {path}: it has no constant {', '.join(sorted(missing))}")
+        raise Aborted("cannot-start", case="no-constant", program=path, names=sorted(missing))
     exec(code, {"__name__": "__main__", "__file__": path, OVERRIDES_GLOBAL: constants})
 
 
@@ -58,16 +58,13 @@ def compile_program(source: bytes, path: str) -> tuple[CodeType, frozenset[str]]
     try:
         program = ast.parse(source, path)
     except (SyntaxError, ValueError) as error:
-        why = "only a Python program can be simulated"
         if isinstance(error, SyntaxError) and b"python" in source.split(b"\n", 1)[0]:
-            why = f"line {error.lineno}: {error.msg}"
-        raise Aborted(f"cannot run {path}: {why}") from error
+            raise Aborted("cannot-start", program=path, error=str(error)) from error
+        raise Aborted("cannot-simulate", case="not-python", program=path) from error
     finder = ModuleFinder([str(Path(path).parent)])  # looks into the modules beside the program
     finder.run_script(path)
     if "node" not in {*finder.modules, *finder.badmodules}:
-        raise Aborted(
-            f"{path} cannot be simulated: it makes no Node of node.py; run it without --simulate"
-        )
+        raise Aborted("cannot-simulate", case="no-node-py", program=path)
     names: list[str] = []
     body: list[ast.stmt] = []
     for statement in program.body:
@@ -119,7 +116,7 @@ def on_run_threads(real: Callable[..., Any], stand_in: Callable[..., Any]) -> Ca
 def start_thread(thread: threading.Thread) -> None:
     """Stands in for Thread.start. A debugger may start threads."""
     if asyncio._get_running_loop() and not is_debugged():
-        refuse("starts a thread of its own")
+        raise Aborted("cannot-simulate", case="thread")
     REAL_START(thread)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -34,7 +35,6 @@ from workbench.model.protocol import (
 from workbench.model.record import Record, RequestTimeout
 from workbench.model.schedule import ScheduledOp
 from workbench.model.verdict import Verdict
-from workbench.run import validation as advice
 from workbench.run.client import Client, completion
 from workbench.run.cluster import Cluster
 from workbench.run.nemesis import Nemesis
@@ -42,7 +42,7 @@ from workbench.run.network import Network, draw_latency
 from workbench.run.observer import Observer
 from workbench.run.program import RUN_STAND_INS, replaced
 from workbench.run.services import Services, connect
-from workbench.run.validation import Advice
+from workbench.run.validation import Validator, setup_failure
 from workbench.workloads import check_run, client_timeout, workload_of
 from workbench.workloads.workload import Extras, Next, Worker
 
@@ -95,14 +95,15 @@ class Runner:
             with interruptible(), replaced(*RUN_STAND_INS) if is_simulated else nullcontext():
                 clock.run(self._main(), is_simulated)
         except Interrupted as signal:
-            when = f"after {metadata.end / SECOND:.1f} s, and the verdict covers what was recorded"
-            when = when if self.record.history else "before its start"
-            metadata.interruption = f"cut short by {signal} {when}"
-        except ProtocolViolation as broken:
-            metadata.violation = Finding(str(broken), time=metadata.end, topic=broken.topic)
-            metadata.node = broken.node_id
-        except (Aborted, Deadlock) as aborted:
-            metadata.crash, metadata.node = str(aborted), aborted.node_id
+            case = "running" if self.record.history else "starting"
+            details = {"case": case, "by": str(signal), "after": metadata.end}
+            metadata.interruption = Finding("interrupted", details=details)
+        except ProtocolViolation as violation:
+            metadata.violation = replace(violation.finding, time=metadata.end)
+        except Aborted as abort:
+            metadata.abort = replace(abort.finding, time=metadata.end)
+        except Deadlock:
+            metadata.abort = Finding("deadlock", time=metadata.end)
 
     @property
     def time(self) -> int:
@@ -124,9 +125,9 @@ class Runner:
             options.simulate,
             options.uneven,
         )
-        self.advice = Advice(self.network, self.record)
+        self.validator = Validator(self.network, self.record)
         self.cluster = Cluster(
-            self.record, self.network, self.advice, self.tasks, self.observer, self._on_timeout
+            self.record, self.network, self.validator, self.tasks, self.observer, self._on_timeout
         )
         self.services = Services(seeded_rng(seed, "services"))
         connect(self.services, self.network)
@@ -193,7 +194,7 @@ class Runner:
         try:
             await self.workload.set_up(client, self.options.node_ids)
         except (NoReply, Refused, Malformed) as error:
-            raise Aborted(advice.describe_failed_start(client, error), client.node_id) from error
+            raise setup_failure(client, error) from error
 
     async def _generate_operations(self, end: float) -> None:
         """Starts random operations until `end`, and waits until all have completed.
@@ -236,8 +237,11 @@ class Runner:
                             raise LookupError
                         await self._perform_step(Next(worker, step.f, step.value))
                     except (AttributeError, LookupError, TypeError, ValueError) as error:
-                        why = f"{self.options.workload} has no operation {schedule.text([step])}"
-                        raise Aborted(f"--operations: {why}") from error
+                        raise Aborted(
+                            "unknown-operation",
+                            workload=self.options.workload,
+                            operation=schedule.text([step]),
+                        ) from error
 
         await self.tasks.run_all(map(do, self._workers))
 
@@ -275,14 +279,13 @@ class Runner:
         except (NoReply, Refused, Malformed, Crashed) as error:
             outcome = completion(error, f in self.workload.reads, self.workload.catches_errors)
             if outcome.problem:
-                self.advice.malformed(client, f, value, outcome.problem)
+                self.validator.malformed_reply(client, outcome.problem)
             op = self._record_event(process, outcome.type, f, value, outcome.error, extras)
             if outcome.type == "info":  # it may still take effect, so a new process continues
                 worker.process += len(self._workers)
                 if not self.workload.reuses_clients:
-                    is_timeout = isinstance(error, NoReply)
-                    why = "its time-out" if is_timeout else "its operation had ended unknown"
-                    self._close_reasons[worker.thread] = why
+                    after = "timeout" if isinstance(error, NoReply) else "unknown-outcome"
+                    self._close_reasons[worker.thread] = after
         else:
             op = self._record_event(process, "ok", f, result, extras=extras)
             self.nemesis.served_at[client.node_id] = invocation.time / SECOND

@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, NoReturn
+from typing import Any
 
 import node as node_module
 from node import encode
@@ -28,7 +28,6 @@ from workbench.model.options import Options
 from workbench.model.protocol import Aborted, Message
 from workbench.run import program
 from workbench.run.program import StandIns, is_debugged
-from workbench.run.validation import CLEAN_EXIT_TEXT
 from workbench.run.virtual_node import NEVER, Ended, HandlerThread, Killed, VirtualNode
 from workbench.store.node_log import NodeLog
 
@@ -129,21 +128,22 @@ class SimulatedNode:
             (sqlite3, "connect", self._connect),
             (sys, "breakpointhook", self._breakpoint),
         )
-        how = f"{CLEAN_EXIT_TEXT} and no line on stderr"
+        details: dict[str, Any] = {"status": 0}
         try:
             self._run(partial(program.run, self._argv[0], dict(self._options.constants)))
         except SystemExit as error:
-            how = CLEAN_EXIT_TEXT if error.code in (None, 0) else f"exit status {error.code}"
+            is_status = isinstance(error.code, int | None)
+            details = {"status": error.code or 0} if is_status else {"error": str(error.code)}
         except Exception as error:
             self._log_stderr(traceback.format_exc())
-            how = f"{type(error).__name__}: {error}"
+            details = {"error": f"{type(error).__name__}: {error}"}
         if not (self.node and self.node.has_main):
-            self._end(how)
+            raise Aborted("node-exited", self.node_id, **details)
 
     def receive(self, message: Message) -> bool:
         """Takes a message that has arrived. It is lost if the node is dead."""
         if self.node:
-            self._count_event("it gets more than {:,} messages in a second of virtual time")
+            self._count_event("message-flood")
             if message["src"][:1] != "n":  # a client or a service may keep its message
                 message = json.loads(encode(message))
             if not self._inbox:
@@ -226,28 +226,23 @@ class SimulatedNode:
         if self.node.due > self._clock():
             self._schedule_timer()
         else:
-            self._count_event(
-                "its timers take more than {:,} turns in a second of virtual time; make the "
-                "seconds of its node.every or node.after larger (with --constants: a constant that "
-                "is 0 or too small)"
-            )
+            self._count_event("timer-flood")
             self._take_turn(self.node.run)
 
-    def _count_event(self, complaint: str) -> None:
+    def _count_event(self, case: str) -> None:
         """Counts an event of the node. Aborts the run above MAX_EVENTS_PER_SECOND."""
         second = int(now())
         if second != self._second:
             self._events, self._second = 0, second
         self._events += 1
         if self._events > MAX_EVENTS_PER_SECOND:
-            why = complaint.format(MAX_EVENTS_PER_SECOND)
-            raise Aborted(f"{self.node_id} cannot be simulated: {why}")
+            raise Aborted("cannot-simulate", self.node_id, case=case, limit=MAX_EVENTS_PER_SECOND)
 
     def _take_turn(self, turn: Callable[[], object]) -> None:
         try:
             self._run(turn)
         except Ended as error:
-            self._end(str(error))
+            raise Aborted("node-exited", self.node_id, error=str(error)) from error
         except Killed:
             self._die()
             return
@@ -274,10 +269,12 @@ class SimulatedNode:
             node_frames = (frame for frame in frames if not frame.filename.startswith(bench_paths))
             frame = next(node_frames, frames[-1])
             raise Aborted(
-                f"{self.node_id} cannot be simulated: {frame.name} ({Path(frame.filename).name}, "
-                f"line {frame.lineno}) has not returned after {REAL_TIME() - start:.1f} s. While a "
-                "handler runs, the node gets no message, and its time stands still. So a handler "
-                'must not wait, unless it is registered with @node.on("type", blocking=True)'
+                "cannot-simulate",
+                self.node_id,
+                case="slow-handler",
+                function=frame.name,
+                location=f"{Path(frame.filename).name}:{frame.lineno}",
+                seconds=REAL_TIME() - start,
             ) from None
         finally:
             watchdog.stop()
@@ -312,9 +309,6 @@ class SimulatedNode:
         self.log.write(line.encode(errors="replace") for line in lines)
         for line in lines:
             self._on_stderr(line)
-
-    def _end(self, how: str) -> NoReturn:
-        raise Aborted(f"{self.node_id} ended by itself with {how}", self.node_id)
 
 
 class LineWriter(io.TextIOBase):

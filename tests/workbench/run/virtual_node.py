@@ -127,11 +127,7 @@ class HandlerThread:
         try:
             error = self._wait_for_yield()
         except Overdue:
-            raise Aborted(
-                f"{self.node.node_id} cannot be simulated: a blocking handler runs without end, or "
-                "waits for something other than node.sync_rpc, time.sleep or a threading.Lock; run "
-                "it without --simulate"
-            ) from None
+            raise Aborted("cannot-simulate", self.node.node_id, case="blocked-handler") from None
         if error:
             raise error
 
@@ -171,19 +167,11 @@ class HandlerThread:
         self._yields.put(error)
 
 
-def refuse(action: str) -> NoReturn:
-    raise Aborted(
-        f"the node cannot be simulated: it {action}. Use node.every or node.after for what happens "
-        'later, and @node.on("type", blocking=True) for a handler that waits; or run it without '
-        "--simulate"
-    )
-
-
 def sleep(seconds: float) -> None:
     """Stands in for time.sleep."""
     thread = HandlerThread.threads.get(threading.get_ident())
     if not thread:
-        refuse(f"calls time.sleep({seconds}) outside of a blocking handler")
+        raise Aborted("cannot-simulate", case="sleep", seconds=float(seconds))
     timer = thread.node.after(seconds, thread.wake)
     thread.wait()
     timer.cancel()

@@ -31,10 +31,12 @@ from pathlib import Path
 
 from workbench.clock import SECOND, Interrupted, interruptible, now
 from workbench.explain import reasons
+from workbench.model.finding import Finding
 from workbench.model.record import Record
 from workbench.model.verdict import get
 from workbench.report import html
 from workbench.report.console import Console
+from workbench.report.diagnostics import render
 from workbench.search import report
 from workbench.search.attempt import SmallRun, until_failure
 from workbench.search.failure import Failure, failure_of
@@ -103,12 +105,12 @@ class Search:
 
         That is the first fault of a message, operations of which none is ok, and a small test.
         """
-        alerts, startup = [self._first_fault, self._never_ok], None
+        alerts, startup = [self._first_warning, self._never_ok], None
         while True:
             await asyncio.sleep(max(POLL_SECONDS, now() / 20))  # a long history takes longer
             for alert in [*alerts]:
-                if text := alert():
-                    self._tell(text)
+                if findings := alert():
+                    self._tell("\n".join(render(finding, self._test) for finding in findings))
                     alerts.remove(alert)  # each is told once
             if self._background and startup is None:
                 startup = startup_seconds(self._test)
@@ -117,13 +119,13 @@ class Search:
             if self._background and self._background.pipe.poll():
                 self._receive()
 
-    def _first_fault(self) -> str:
-        findings = self._test.metadata.live_findings.values()
-        return next((str(finding) for finding in findings if finding.severity == "warning"), "")
+    def _first_warning(self) -> list[Finding]:
+        findings = self._test.metadata.live_findings
+        return [finding for finding in findings if finding.severity == "warning"][:1]
 
-    def _never_ok(self) -> str:
+    def _never_ok(self) -> list[Finding]:
         is_begun = 0 < len(self._test.history) <= MAX_EVENTS_WATCHED
-        return reasons.never_ok_so_far(self._test) if is_begun else ""
+        return reasons.never_ok_so_far(self._test) if is_begun else []
 
     def _tell(self, text: str) -> None:
         self._console.print(f"\n{text}\nThe test goes on. Ctrl-C ends it.\n")

@@ -20,12 +20,14 @@ from workbench.model.options import Options, to_argv
 from workbench.model.protocol import Message
 from workbench.model.record import Record
 from workbench.model.schedule import ScheduledOp
+from workbench.report.diagnostics import render
+from workbench.report.summary import describe_failure, results_map
 from workbench.report.trace import listing
 from workbench.report.trace.lines import Line
 from workbench.run.runner import run_test
 from workbench.search.failure import Failure, failure_of
 from workbench.search.trials import MIN_SECONDS, rounded
-from workbench.store.record import write_run
+from workbench.store.record import write_results, write_run
 
 MAX_MESSAGES = 10_000  # of a small test; one that has more is stopped
 CURABLE_ANOMALIES = {"errors", "lost", "lost-write", "unseen"}  # later reads could undo them
@@ -78,6 +80,7 @@ def attempt(options: Options, folder: Path) -> SmallRun | None:
         is_fair = options.simulate or core_wait() - waited < MAX_CORE_WAIT
         if (failure := failure_of(record)) and is_fair and not record.metadata.interruption:
             write_run(record)
+            write_results(record, results_map(record))
             small = _small_run(record, failure)
     except TooLong:
         pass
@@ -90,15 +93,13 @@ def attempt(options: Options, folder: Path) -> SmallRun | None:
 def _small_run(record: Record, failure: Failure) -> SmallRun:
     end = (witness.end(record) - record.metadata.start) / SECOND
     steps = [step for step in record.steps if step.time <= end]
-    errors = (
-        finding.text for finding in failures_in_logs(record.folder, record.metadata.early_end)
-    )
+    errors = failures_in_logs(record.folder, record.metadata.abort)
     return SmallRun(
         record.options,
         record.folder,
         failure,
         listing(record),
-        why="\n".join([witness.sentence(record), *errors]),
+        why="\n".join([describe_failure(record), *(render(error, record) for error in errors)]),
         until_failure=until_failure(record),
         steps=steps,
         guilty=_guilty_steps(record, steps),

@@ -6,14 +6,13 @@ import re
 from collections.abc import Collection
 from typing import NamedTuple
 
-from workbench.model.finding import Finding
+from workbench.model.finding import Code
 from workbench.model.record import Record
 from workbench.model.verdict import Verdict, get
-from workbench.run.validation import UNKNOWN_DEST_TOPIC
 
-INVALID = "invalid history"  # a kind of failure
-NUMBER, EXCERPT = re.compile(r"\d+"), re.compile(r"[\"'{\[\n]")
-ERROR = re.compile(r"\w+(?:Error|Exception)\b|panic: [\w ]+")  # in what a node wrote at its end
+INVALID = "invalid-history"
+NODE_ABORTS: set[Code] = {"malformed-reply", "node-exited", "setup-timeout"}
+ERROR = re.compile(r"\w+(?:Error|Exception)\b|panic: [\w ]+")  # in a node's own output
 # The faults of a run may let so few transactions through that none depends on another one.
 NOTHING_TO_JUDGE = ["empty-transaction-graph"]
 
@@ -21,7 +20,7 @@ NOTHING_TO_JUDGE = ["empty-transaction-graph"]
 class Failure(NamedTuple):
     """How a test failed."""
 
-    kind: str
+    kind: str  # INVALID, or the code of the finding that stopped the run
     anomalies: Collection[str] = ()
 
     def is_like(self, other: Failure) -> bool:
@@ -35,20 +34,15 @@ def failure_of(record: Record) -> Failure | None:
 
     A few operations may all fail with right nodes, and transactions may not depend on each other.
     """
-    metadata = record.metadata
-    if rule := metadata.violation:
-        if record.options.trial and rule.topic == UNKNOWN_DEST_TOPIC:
-            return None  # the program may have written to a node that only the given test has
-        return Failure("a node broke a rule", [_name_of(rule)])
-    if metadata.crash:
-        return Failure("a node ended", ERROR.findall(metadata.crash)) if metadata.node else None
+    if violation := record.metadata.violation:
+        # The program may address a node that exists only in the original test.
+        is_excused = record.options.trial and violation.code == "unknown-destination"
+        return None if is_excused else Failure(violation.code)
+    if abort := record.metadata.abort:
+        errors = ERROR.findall(abort.details.get("error") or abort.details.get("output", ""))
+        return Failure(abort.code, errors) if abort.code in NODE_ABORTS else None
     results = get(record.results, "workload")
     anomalies = Verdict(None, results).anomalies
     if get(results, "valid?") is not False or anomalies == NOTHING_TO_JUDGE:
         return None
     return Failure(INVALID, {*anomalies}.difference(NOTHING_TO_JUDGE))
-
-
-def _name_of(rule: Finding) -> str:
-    """Names a broken rule: by its topic, or else by its first words, without their numbers."""
-    return rule.topic or EXCERPT.split(NUMBER.sub("0", rule.text))[0]

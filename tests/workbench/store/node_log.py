@@ -49,8 +49,7 @@ class NodeLog:
                 data = data[self._file.write(data) :]
         except OSError as error:
             self._file.close()
-            why = f"has a log that cannot be written: {error.strerror}"
-            raise Aborted(f"{self._node_id} {why}") from error
+            raise Aborted("write-failed", file=str(self._path), error=error.strerror) from error
 
     def last_words(self) -> list[str]:
         """Returns the lines that the node printed in the last second before its last line."""

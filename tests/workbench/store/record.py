@@ -4,23 +4,24 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict
+from collections.abc import Callable, Iterator
+from dataclasses import is_dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
 from workbench.model import edn
-from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
 from workbench.model.history import shorten
 from workbench.model.journal import MAX_BODY_CHARS, Envelope, Journal
 from workbench.model.options import Options, launcher, to_argv
 from workbench.model.record import Metadata, Pipes, Record, RequestTimeout
+from workbench.model.verdict import Results
 from workbench.store import folder as store
 from workbench.store.history import read_history, to_edn, to_txt
 
 METADATA_FILE = "metadata.json"
 JOURNAL_FILE = "messages.jsonl"
+FINDING_TAG = "#finding"
 RUN_FILES = ("history.edn", "history.txt", "results.edn")  # a run has at least one of these
 HEADER_FIELDS = {  # of messages.jsonl, with the attributes that they hold
     "id": "id",
@@ -67,42 +68,44 @@ def read_run(folder: Path) -> Record:
 
 
 def write_run(record: Record) -> None:
-    """Writes the run's files. Raises OSError with the name of one that cannot be written."""
+    """Writes the history, metadata and journal. Raises OSError with the name of the file."""
     texts = {
         "history.edn": "".join(f"{to_edn(op)}\n" for op in record.history),
         "history.txt": "".join(f"{to_txt(op)}\n" for op in record.history),
     }
     if store.wants_report():
-        form = {"options": vars(record.options), **asdict(record.metadata)}
-        form["live_findings"] = [*form["live_findings"].values()]
-        texts[METADATA_FILE] = json.dumps(form, default=str)
+        form = {"options": record.options, **vars(record.metadata)}
+        texts[METADATA_FILE] = json.dumps(form, default=_to_json)
         if record.journal:
             texts[JOURNAL_FILE] = "".join(_journal_lines(record.journal))
     for name, text in texts.items():
         store.write(record.folder / name, text)
-    write_results(record)
 
 
-def write_results(record: Record, findings: Sequence[Finding] = ()) -> None:
-    """Writes results.edn: the findings, the results, and the command as a comment."""
+def write_results(record: Record, results: Results) -> None:
+    """Writes results.edn: the command as a comment, then `results`, with its findings rendered."""
     command = record.options.command or (launcher(), "test", *to_argv(record.options))
     comment = f"{store.COMMAND_PREFIX}{shlex.join(command)}".replace("\n", " ")
-    # The verdict stays the last entry: `serve` reads no more of a long file.
-    forms = [finding.to_edn() for finding in findings]
-    entry = {Keyword("findings"): forms} if forms else {}
-    text = f"{comment}\n{edn.pretty(entry | record.results)}\n"
-    store.write(record.folder / "results.edn", text)
+    store.write(record.folder / "results.edn", f"{comment}\n{edn.pretty(results)}\n")
+
+
+def _to_json(value: Any) -> Any:
+    """Converts a value for metadata.json. Findings become EDN, because their values are EDN."""
+    if isinstance(value, Finding):
+        return {FINDING_TAG: edn.dumps(value.to_edn())}
+    return vars(value) if is_dataclass(value) else str(value)
+
+
+def _from_json(form: dict[str, Any]) -> Any:
+    return Finding.from_edn(edn.loads(form[FINDING_TAG])) if FINDING_TAG in form else form
 
 
 def _read_metadata(folder: Path) -> tuple[Options, Metadata]:
     """Reads metadata.json. Raises OSError or ValueError if it is missing or faulty."""
-    form: dict[str, Any] = json.loads((folder / METADATA_FILE).read_text("utf-8"))
+    text = (folder / METADATA_FILE).read_text("utf-8")
     try:
+        form = json.loads(text, object_hook=_from_json)
         options = form.pop("options")
-        live_findings = map(Finding.from_fields, form["live_findings"])
-        form["live_findings"] = {finding.topic: finding for finding in live_findings}
-        form["checker_findings"] = [*map(Finding.from_fields, form["checker_findings"])]
-        form["violation"] = Finding.from_fields(rule) if (rule := form["violation"]) else None
         for request in form["unanswered"]:
             request["pipes"] = {name: Pipes(**pipes) for name, pipes in request["pipes"].items()}
         form["unanswered"] = [RequestTimeout(**request) for request in form["unanswered"]]

@@ -77,13 +77,13 @@ def description(name: str) -> str:
     return "\n".join(texts)
 
 
-def describe_expected_reply(request: Body, name: str = "") -> str:
-    """Says which reply a request needs, with the fields that the workload's description shows."""
+def expected_reply(request: Body, name: str = "") -> str:
+    """Returns the body of a reply to `request` as JSON, with the example values of a workload."""
     type, text = f"{request['type']}_ok", description(name) if name else ""
     example = re.search(rf'^ +{{"type": "{re.escape(type)}"(, .*)}}$', text, re.MULTILINE)
-    fields, remark = (example[1], " (with other values)") if example else ("", "")
-    reply = f'{{"type": "{type}"{fields}, "in_reply_to": {request["msg_id"]}}}'
-    return f"The reply that is wanted: {reply}{remark}"
+    return (
+        f'{{"type": "{type}"{example[1] if example else ""}, "in_reply_to": {request["msg_id"]}}}'
+    )
 
 
 def matching_workloads(ops: Sequence[Op]) -> list[str]:

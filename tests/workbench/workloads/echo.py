@@ -13,12 +13,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from workbench.model import edn
-from workbench.model.history import Op, clients, paired, show
+from workbench.model.history import Op, clients, paired
 from workbench.model.protocol import Client
 from workbench.model.verdict import Verdict, get, reason
 from workbench.workloads.workload import Next, Worker, Workload
-
-MAX_PAYLOAD_CHARS = 300  # a finding quotes no more of a payload
 
 
 class Echo(Workload):
@@ -42,7 +40,7 @@ class Echo(Workload):
         """
         pairs = [*paired(clients(history))]
         errors = []
-        mismatches = []
+        reasons = []
         for op, invocation in pairs:
             payload = invocation.value
             if op.type == "info" or (op.type == "ok" and _payload(op.value) == payload):
@@ -50,21 +48,13 @@ class Echo(Workload):
             answer = op.value if op.type == "ok" else op.error
             errors.append(["Expected a message with :echo", payload, "But received", answer])
             if op.type == "ok":
-                mismatches.append((op, invocation))
-        reasons = []
-        if mismatches:
-            op, invocation = mismatches[0]
-            echo = _payload(op.value)
-            text = f"{edn.dumps(invocation.value)} came back as {show(echo, MAX_PAYLOAD_CHARS)}"
-            if echo in [invocation.value for _, invocation in pairs]:
-                text += ", the text of another request"
-            text += ", but an echo must be the same as its request "
-            text += f"(wrong replies: {len(mismatches)} of {len(pairs)})"
-            reasons.append(reason(text, op))
-        failures = len(errors) - len(mismatches)
+                reasons.append(reason("echo-mismatch", op, values=[payload, _payload(op.value)]))
+        failures = len(errors) - len(reasons)
+        if reasons:
+            is_swapped = reasons[0].values[1] in [invocation.value for _, invocation in pairs]
+            reasons[0] = reasons[0].with_details(is_swapped=is_swapped)
         if 0 < failures < len(pairs):
-            text = f"{failures} of {len(pairs)} echo operations got an error, but none may"
-            reasons.append(reason(text))
+            reasons.append(reason("echo-failed", failures=failures, total=len(pairs)))
         return Verdict.of(not errors, {"errors": errors}, reasons)
 
 

@@ -130,7 +130,7 @@ class Kafka(Workload):
         if not self._is_final_phase:
             reply = await client.call("list_committed_offsets", {"keys": keys}, "offsets")
             if not isinstance(reply["offsets"], dict):
-                raise Malformed("its offsets must be an object")
+                raise Malformed("not-an-object", field="offsets")
             for key in reply["offsets"]:
                 expect_integer(reply["offsets"], key)
         old_offsets: Offsets = {} if self._is_final_phase else client.state
@@ -189,13 +189,10 @@ def _expect_messages(reply: Body) -> dict[str, list[Any] | None]:
     """Returns the messages of a reply. A list may be null, as in Maelstrom."""
     messages = reply["msgs"]
     if not isinstance(messages, dict):
-        raise Malformed("its msgs must be an object")
+        raise Malformed("not-an-object", field="msgs")
     for key, pairs in messages.items():
         if not is_log(pairs):
-            raise Malformed(
-                f'its messages of the key "{key}" must be a list of [offset, message], and each '
-                "offset an integer"
-            )
+            raise Malformed("not-a-log", field=key)
     return messages
 
 

@@ -89,10 +89,7 @@ class Transactional(Workload):
             f, key, value = form
             if f == self.write or (f == "r" and self.is_read_value(value)):
                 return [Keyword(f), key, value]
-        raise Malformed(
-            f'each part of its txn must be {self.read} or ["{self.write}", key, value], '
-            f"not {show(form)}"
-        )
+        raise Malformed("micro-op", micro_op=show(form), read=self.read, write=self.write)
 
     @abstractmethod
     def is_read_value(self, value: Any) -> bool:

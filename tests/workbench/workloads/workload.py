@@ -114,8 +114,7 @@ def expect_list(reply: Body, key: str) -> list[Any] | None:
     """Returns a list in a reply. Null is allowed, as in Maelstrom."""
     value = reply[key]
     if value is not None and not isinstance(value, list):
-        hint = " (in JavaScript, a Set becomes {}: write [...set])" if value == {} else ""
-        raise Malformed(f"its {key} must be a list{hint}")
+        raise Malformed("not-a-list", field=key, is_empty_object=value == {})
     return value
 
 
@@ -123,5 +122,5 @@ def expect_integer(reply: Body, key: str) -> int:
     """Returns an integer in a reply."""
     value = reply[key]
     if type(value) is not int:  # true and 1.0 are no integers
-        raise Malformed(f"its {key} must be an integer")
+        raise Malformed("not-an-integer", field=key)
     return value

@@ -22,44 +22,27 @@ No right Raft may be accused, however it counts, and whatever else it does. Ther
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Iterator
 
 from workbench.checkers.raft import progress, safety, traffic
 from workbench.model.finding import Finding
 from workbench.model.record import Record
 
 
-def broken_rules(record: Record, checks_reads: bool = True) -> Iterator[Finding]:
-    """Yields the first rule of the paper that a Raft breaks: the others may follow from it.
+def check(record: Record, checks_reads: bool = True) -> Iterator[Finding]:
+    """Yields a warning for the first violation only, because later ones may follow from it.
 
-    Notes tell what is odd, and that a Raft has other messages than the tutorial's.
+    Also yields a note if a node waits unusually long before it campaigns, or if the messages
+    differ from the tutorial's and cannot be checked.
     """
     try:
         messages = traffic.read(record)
-    except traffic.Foreign as why:
-        yield Finding(f"Raft's rules were not judged: {why}.", severity="note")
+    except traffic.Foreign as error:
+        yield error.finding
         return
-    first = _first_breach(record, messages, checks_reads)
-    # With --strict, the verdict has this finding as its reason already.
-    if first and first != record.metadata.violation:
-        yield replace(first, severity=record.cause_or("warning"))
-    yield from progress.long_wait(record, messages)
-
-
-def first_breach(record: Record, checks_reads: bool) -> Finding | None:
-    """Returns the first rule that a Raft breaks; None, too, if its messages cannot be judged."""
-    try:
-        return _first_breach(record, traffic.read(record), checks_reads)
-    except traffic.Foreign:
-        return None
-
-
-def _first_breach(
-    record: Record, messages: Sequence[traffic.Message], checks_reads: bool
-) -> Finding | None:
-    breaches = [
-        *safety.breaches(record, messages, checks_reads),
-        *progress.breaches(record, messages),
+    violations = [
+        *safety.violations(record, messages, checks_reads),
+        *progress.violations(record, messages),
     ]
-    return min(breaches, key=lambda finding: finding.time or 0, default=None)
+    yield from sorted(violations, key=lambda finding: finding.time or 0)[:1]
+    yield from progress.long_wait(record, messages)

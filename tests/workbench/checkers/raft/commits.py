@@ -12,7 +12,13 @@ from typing import Any, NamedTuple
 from workbench.checkers.raft.elections import Elections
 from workbench.checkers.raft.knowledge import Copy, Knowledge
 from workbench.checkers.raft.leader_logs import LeaderLogs
-from workbench.checkers.raft.traffic import AppendEntries, AppendResult, EntryId, Message, breach
+from workbench.checkers.raft.traffic import (
+    AppendEntries,
+    AppendResult,
+    EntryId,
+    Message,
+    violation,
+)
 from workbench.model.finding import Finding
 
 NAME = re.compile(r'"([cn]\d+)"')  # of a client or a node, in JSON
@@ -105,17 +111,14 @@ class Commits:
     def _too_early(self, answer: Answer, entry: EntryId, append: AppendEntries) -> Finding:
         reply, copies = answer.reply, self._copies[answer.term].items()
         holders = {reply.src, *(node for node, copy in copies if copy.last_index >= entry.at)}
-        if 2 * len(holders) <= len(self._elections.voters):
-            why = f"only {' and '.join(sorted(holders))} had it"
-            hint = "an entry is committed when more than half of the nodes have acknowledged it"
-        else:
-            why = "a majority had it, but a later leader may still replace it"
-            hint = (
-                "count copies only of entries of your own term: older ones are committed with them "
-                "(section 5.4.2, figure 8)"
-            )
-        text = f"{_success_text(reply)} too early: it is {entry}, and {why}"
-        return breach("only_committed_entries_are_applied", text, hint, append, reply)
+        return violation(
+            "commit-before-reply",
+            [reply.src, reply.dest],
+            [append, reply],
+            case="minority" if 2 * len(holders) <= len(self._elections.voters) else "old-term",
+            entry=entry,
+            holders=sorted(holders),
+        )
 
     def _check_kept(self, append: AppendEntries, index: int, term: int) -> Iterator[Finding]:
         """Leader Completeness: a leader has the entries that earlier leaders have committed."""
@@ -123,20 +126,15 @@ class Commits:
             return
         committed_term, answer = self._committed[index]
         if answer.term < append.term and committed_term != term:
-            yield breach(
-                "votes_go_to_a_log_that_is_up_to_date",
-                f"{_success_text(answer.reply)}, but {append.src}, which leads term "
-                f"{append.term}, has {EntryId(term, index)} in place of "
-                f"{EntryId(committed_term, index)}",
-                "a node keeps what it has acknowledged, and votes only for a log with that",
-                answer.reply,
-                append,
+            yield violation(
+                "election-restriction",
+                [append.src, answer.reply.src, answer.reply.dest],
+                [answer.reply, append],
+                case="leader-completeness",
+                term=append.term,
+                entry=EntryId(committed_term, index),
+                other_entry=EntryId(term, index),
             )
-
-
-def _success_text(reply: Message) -> str:
-    requester = "itself" if reply.dest == reply.src else reply.dest  # a leader may forward, too
-    return f"{reply.src} told {requester} that its operation was done"
 
 
 def _objects(value: Any) -> Iterator[str]:

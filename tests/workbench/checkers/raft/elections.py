@@ -5,8 +5,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from workbench.checkers.raft.knowledge import KILLED, USE_A_FILE, Knowledge
-from workbench.checkers.raft.traffic import AppendEntries, Message, RequestVote, VoteResult, breach
+from workbench.checkers.raft.knowledge import Knowledge
+from workbench.checkers.raft.traffic import (
+    AppendEntries,
+    Message,
+    RequestVote,
+    VoteResult,
+    violation,
+)
 from workbench.model.finding import Finding
 
 
@@ -53,29 +59,21 @@ class Elections:
         """A node votes once in a term."""
         voter, term = vote.src, vote.term
         first_choice, first_vote = self._votes.setdefault((term, voter), (candidate, vote))
-        if first_choice == candidate:
-            return
-        first, second = ("itself" if name == voter else name for name in (first_choice, candidate))
-        text = f"{voter} voted twice in term {term}, for {first} and for {second}"
-        if self._knowledge.has_restarted(first_vote, vote):
-            hint = f"a node votes once in a term; {USE_A_FILE}"
-            yield breach("the_vote_is_stored", text + KILLED, hint, first_vote, vote)
-        else:
-            hint = "a node votes once in a term, first for itself"
-            yield breach("a_server_votes_once_in_a_term", text, hint, first_vote, vote)
+        if first_choice != candidate:
+            has_restarted = self._knowledge.has_restarted(first_vote, vote)
+            yield violation(
+                "vote-persisted" if has_restarted else "vote-once",
+                [voter, first_choice, candidate],
+                [first_vote, vote],
+                term=term,
+            )
 
     def _check_leader(self, append: AppendEntries) -> Iterator[Finding]:
         """A term has one leader."""
         first = self.first_appends.setdefault(append.term, append)
         if first.src != append.src:
-            yield breach(
-                "a_server_votes_once_in_a_term",
-                f"{first.src} and {append.src} both lead term {append.term}",
-                "a node votes once in a term, and a leader that hears of a later term becomes a "
-                "follower",
-                first,
-                append,
-            )
+            leaders, proof = [first.src, append.src], [first, append]
+            yield violation("vote-once", leaders, proof, case="two-leaders", term=append.term)
         elif first is append and (campaign := self.campaigns.get((append.term, append.src))):
             yield from self._check_majority(campaign, append)
 
@@ -84,13 +82,13 @@ class Elections:
         leader, term = append.src, append.term
         backers, majority = {leader, *self._backers[term, leader]}, len(self.voters) // 2 + 1
         if len(backers) < majority:
-            yield breach(
-                "a_leader_has_the_votes_of_a_majority",
-                f"{leader} leads term {term}, but only {' and '.join(sorted(backers))} had voted "
-                f"for it, and {' and '.join(sorted(self.voters - backers))} may vote, too",
-                "a leader needs the votes of more than half of the nodes, in its own term",
-                campaign,
-                append,
+            yield violation(
+                "majority-vote",
+                [leader],
+                [campaign, append],
+                term=term,
+                votes=sorted(backers),
+                others=sorted(self.voters - backers),
             )
         elif len(backers) == majority:  # so it has counted its own vote
             yield from self._check_vote(append, leader)

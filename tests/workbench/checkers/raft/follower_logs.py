@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from workbench.checkers.raft.elections import Elections
-from workbench.checkers.raft.knowledge import KILLED, USE_A_FILE, Copy, Knowledge
+from workbench.checkers.raft.knowledge import Copy, Knowledge
 from workbench.checkers.raft.traffic import (
     UNKNOWN_INDEX,
     AppendEntries,
@@ -15,18 +15,9 @@ from workbench.checkers.raft.traffic import (
     Message,
     RequestVote,
     VoteResult,
-    breach,
+    violation,
 )
 from workbench.model.finding import Finding
-
-KEEP_ENTRIES = (
-    "a message may come late: take an entry out of the log only if the leader has one of another "
-    "term in its place"
-)
-COMPARE_LOGS = (
-    "vote only for a log that is up to date: the later term of the last entry wins, and of equal "
-    "terms the longer log (section 5.4.1)"
-)
 
 
 class LogEnd(NamedTuple):
@@ -86,18 +77,17 @@ class FollowerLogs:
         voter, end = vote.src, self._ends.get(vote.src)
         if not end or end.proof.term >= campaign.term or campaign.last_entry >= end.last:
             return
-        had, ended = f"{voter} had {end.last}", f"ended with {campaign.last_entry}"
-        if voter == campaign.src:
-            text, hint = f"{had}, but when it asked for votes its log {ended}", KEEP_ENTRIES
-        else:
-            text = f"{voter} voted for {campaign.src}, whose log is behind: it {ended}, and {had}"
-            hint = COMPARE_LOGS
-        if self._knowledge.has_restarted(end.proof, vote):
-            if not end.acked:  # a kill may take entries that the node has not acknowledged
-                return
-            text, hint = text + KILLED, USE_A_FILE
-        rule = "votes_go_to_a_log_that_is_up_to_date"
-        yield breach(rule, text, hint, end.proof, campaign, vote)
+        has_restarted = self._knowledge.has_restarted(end.proof, vote)
+        if end.acked or not has_restarted:  # a crash may lose unacknowledged entries
+            yield violation(
+                "election-restriction",
+                [voter, campaign.src],
+                [end.proof, campaign, vote],
+                case="log-shrank" if voter == campaign.src else "outdated-candidate",
+                entry=end.last,
+                candidate_entry=campaign.last_entry,
+                restarted=has_restarted,
+            )
 
     def _take_entries(self, append: AppendEntries, end: LogEnd) -> None:
         """A leader's entries arrive at a follower, which may have to remove others."""
@@ -134,14 +124,10 @@ class FollowerLogs:
             or self._knowledge.has_restarted(end.proof, refusal)
             or len(append.envelope.received_at) > 1
         )
-        if may_have_other_reason:
-            return
-        text, proof = f"{refusal.src} had {end.acked}, but refused what comes after it", [end.proof]
-        if end.late_append:
-            text += "; in between, it got a message with fewer entries"
-            proof.append(end.late_append)
-        rule = "an_old_message_removes_no_later_entries"
-        yield breach(rule, text, KEEP_ENTRIES, *proof, append, refusal)
+        if not may_have_other_reason:
+            proof = [*filter(None, [end.proof, end.late_append]), append, refusal]
+            is_late = bool(end.late_append)
+            yield violation("no-truncation", [refusal.src], proof, entry=end.acked, late=is_late)
 
 
 def _checks_heartbeats(messages: Sequence[Message]) -> bool:

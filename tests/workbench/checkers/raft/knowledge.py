@@ -56,8 +56,3 @@ class Knowledge:
         """Returns whether the sender of two messages was killed, and started, between them."""
         starts = (time for time, node in self._starts if node == later.src)
         return any(earlier.time < time < later.time for time in starts)
-
-
-# Words that a finding adds if the node has restarted
-KILLED = "; it was killed in between"
-USE_A_FILE = "that holds after a kill, too, so the term, the vote and the log belong into a file"

@@ -6,10 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from workbench.checkers.raft.traffic import AppendEntries, EntryId, Message, breach
+from workbench.checkers.raft.traffic import AppendEntries, EntryId, Message, violation
 from workbench.model.finding import Finding
-
-RULE = "the_entry_before_the_new_ones_must_match"
 
 
 class Sighting(NamedTuple):
@@ -43,19 +41,26 @@ class LeaderLogs:
         """A leader never changes its own entries."""
         first = self.logs[append.term].setdefault(index, Sighting(term, append))
         if first.term != term and first.proof.term == append.term:
-            entry = EntryId(first.term, index)
-            text = f"{append.src} sent {entry}, and then said that it is of term {term}"
-            hint = "prev_log_term is the term of the entry at prev_log_index"
-            yield breach(RULE, text, hint, first.proof, append)
+            yield violation(
+                "log-matching",
+                [append.src],
+                [first.proof, append],
+                case="changed-term",
+                entry=EntryId(first.term, index),
+                term=term,
+            )
 
     def _check_predecessor(self, append: AppendEntries, index: int, term: int) -> Iterator[Finding]:
         """An entry follows the same entry in all logs."""
         entry, term_before = EntryId(term, index), append.terms[index - 1]
         first = self._predecessors.setdefault(entry, Sighting(term_before, append))
         if first.term != term_before:
-            text = (
-                f"{first.proof.src} and {append.src} have the same {entry}, but before it one of "
-                f"term {first.term}, and one of term {term_before}"
+            yield violation(
+                "log-matching",
+                [first.proof.src, append.src],
+                [first.proof, append],
+                case="different-predecessors",
+                entry=entry,
+                term=first.term,
+                other_term=term_before,
             )
-            hint = "refuse entries if the entry before them has another term in your log"
-            yield breach(RULE, text, hint, first.proof, append)

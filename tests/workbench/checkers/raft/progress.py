@@ -12,7 +12,7 @@ from workbench.checkers.raft.traffic import (
     AppendResult,
     Message,
     RequestVote,
-    breach,
+    violation,
 )
 from workbench.clock import SECOND
 from workbench.model.finding import Finding
@@ -25,8 +25,8 @@ MAX_ELECTION_TIMEOUT = 5 * SECOND  # the tutorial's longest one is shorter
 MAX_STALL_SHARE = 1 / 4  # of a follower's silence, in which the leader sent nothing to anyone
 
 
-def breaches(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
-    """Yields the rules that the messages break."""
+def violations(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
+    """Yields the violations of the rules that Raft needs to make progress."""
     yield from _check_retries(messages)
     yield from _check_next_index(messages)
     if not any(node_faults(record.history)):  # a kill or a pause explains any silence
@@ -53,14 +53,12 @@ def _check_retries(messages: Sequence[Message]) -> Iterator[Finding]:
         if is_refusal and append.entries and knew_last_refusal:
             streak.append(result)
             if len(streak) == MESSAGES_OF_A_HABIT:
-                yield breach(
-                    "a_leader_goes_back_after_a_refusal",
-                    f"{result.dest} tried {len(streak)} times to send what comes after entry "
-                    f"{append.prev_index}, and {result.src} refused it each time",
-                    "after a refusal, decrease next_index, and send earlier entries (section 5.3)",
-                    streak[0],
-                    append,
-                    result,
+                yield violation(
+                    "no-backtracking",
+                    link,
+                    [streak[0], append, result],
+                    entry=append.prev_index,
+                    attempts=len(streak),
                 )
 
 
@@ -71,14 +69,8 @@ def _check_next_index(messages: Sequence[Message]) -> Iterator[Finding]:
     start = min(starts, default=-math.inf)
     for append in appends:
         if append.prev_index < start and append.prev_term > 0:
-            yield breach(
-                "next_index_stays_in_the_log",
-                f"{append.src} sent {append.dest} prev_log_index {append.prev_index}, but the logs "
-                f"begin at {start}",
-                "several refusals may be of one entry: set next_index from the index that was "
-                "refused, and do not decrease it for each refusal",
-                append,
-            )
+            nodes, index = [append.src, append.dest], append.prev_index
+            yield violation("next-index-underflow", nodes, [append], index=index, start=start)
 
 
 def _check_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
@@ -106,14 +98,13 @@ def _check_silence(append: Message, campaign: Message, times: list[int]) -> Iter
     silence, later = campaign.time - append.time, [time for time in times if time > append.time]
     stall = max(end - start for start, end in pairwise([append.time, *later, campaign.time]))
     if len(later) >= MESSAGES_OF_A_HABIT and stall < MAX_STALL_SHARE * silence:
-        yield breach(
-            "each_follower_gets_heartbeats",
-            f"{append.src} led term {campaign.term - 1}, but sent {campaign.src} nothing for "
-            f"{silence / SECOND:.1f} s, while it sent others {len(later):,} messages; "
-            f"then {campaign.src} asked for votes",
-            "send each follower heartbeats, also while another one gets entries (section 5.2)",
-            append,
-            campaign,
+        yield violation(
+            "missing-heartbeats",
+            [append.src, campaign.src],
+            [append, campaign],
+            term=campaign.term - 1,
+            silence=silence,
+            sent=len(later),
         )
 
 
@@ -135,11 +126,5 @@ def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
     arrivals = [time for sent in record.messages if sent.dest == voter for time in sent.received_at]
     count = sum(end - wait < time < end for time in arrivals)
     if count >= MESSAGES_OF_A_HABIT:
-        yield Finding(
-            f"For {wait / SECOND:.1f} s, {voter} neither answered a leader nor asked for votes, "
-            f"while it got {count:,} other messages.",
-            "In figure 2, only the leader's messages and a granted vote reset the election timer.",
-            "note",
-            voter,
-            end,
-        )
+        details = {"wait": wait, "received": count}
+        yield Finding("no-election", "note", [voter], time=end, details=details)

@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 
-from workbench.checkers.raft.traffic import Message, breach
+from workbench.checkers.raft.traffic import Message, violation
 from workbench.model.finding import Finding
 from workbench.model.protocol import SERVICE_TYPES
 
@@ -51,13 +51,5 @@ class Reads:
                 continue
             write, write_ok = writes[count - 1]
             if self._clocks[read_ok.src].get(writer, 0) < write.time:
-                yield breach(
-                    "a_leader_asks_a_majority_before_it_answers_a_read",
-                    f"{read_ok.src} answered a read of {read_ok.dest}, but no message can have "
-                    f"told it of the write that {writer} had done before",
-                    "before a node answers a read, more than half of the nodes must tell it that "
-                    "it still leads: or put reads into the log, too",
-                    write_ok,
-                    read,
-                    read_ok,
-                )
+                nodes, proof = [read_ok.src, writer], [write_ok, read, read_ok]
+                yield violation("read-index", nodes, proof, client=read_ok.dest)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from workbench.checkers.raft.commits import Commits
 from workbench.checkers.raft.elections import Elections
@@ -16,8 +15,8 @@ from workbench.model.finding import Finding
 from workbench.model.record import Record
 
 
-def breaches(record: Record, messages: Sequence[Message], checks_reads: bool) -> list[Finding]:
-    """Returns the rules that are broken by the first message which breaks any.
+def violations(record: Record, messages: Sequence[Message], checks_reads: bool) -> list[Finding]:
+    """Returns the violations caused by the first message that causes any.
 
     Each observer sees each message leave, and may use what the observers before it have noted.
     """
@@ -38,7 +37,7 @@ def breaches(record: Record, messages: Sequence[Message], checks_reads: bool) ->
         knowledge.send(message)
         observers = elections, leader_logs, follower_logs, commits, reads
         if findings := [finding for observer in observers for finding in observer.send(message)]:
-            return [replace(finding, is_safety=True) for finding in findings]
+            return findings
     return []
 
 

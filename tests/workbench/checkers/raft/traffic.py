@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from workbench.model.finding import Finding
+from workbench.model.finding import Finding, RaftCode
 from workbench.model.journal import Envelope
 from workbench.model.protocol import Body
 from workbench.model.record import Record
@@ -40,7 +41,11 @@ UNKNOWN_INDEX = -math.inf
 
 
 class Foreign(ValueError):
-    """A Raft has other messages than the tutorial's. The text says how they differ."""
+    """A message differs from the tutorial's, so the invariants cannot be checked."""
+
+    def __init__(self, case: str, type: str, field: str = "") -> None:
+        details = {"case": case, "type": type, "field": field}
+        self.finding = Finding("raft-unchecked", "note", details=details)
 
 
 class EntryId(NamedTuple):
@@ -48,10 +53,6 @@ class EntryId(NamedTuple):
 
     term: int
     at: float  # its index, or UNKNOWN_INDEX
-
-    def __str__(self) -> str:
-        entry = "an entry" if self.at == UNKNOWN_INDEX else f"entry {self.at}"
-        return f"{entry} of term {self.term}"
 
 
 @dataclass(eq=False)
@@ -194,7 +195,7 @@ def _parse(envelope: Envelope) -> Message:
     elif envelope.type in RAFT_PY_TYPES and "cluster" in body:
         pass
     elif any("term" in name.lower() for name in body) and "snapshot" not in envelope.type:
-        raise Foreign(f"the tutorial has no message {envelope.type}")
+        raise Foreign("unknown-type", envelope.type)
     return Message(envelope, body)
 
 
@@ -203,16 +204,16 @@ def _verify(envelope: Envelope, body: Body) -> None:
     kind, fields = envelope.type, body.keys() - COMMON_FIELDS
     if fields not in FORMS[kind]:
         if missing := FORMS[kind][0] - fields:
-            raise Foreign(f"{kind} lacks the tutorial's field {min(missing)}")
+            raise Foreign("missing-field", kind, min(missing))
         if kind != "append_entries_res":
-            raise Foreign(f"the tutorial's {kind} has no field {min(fields - FORMS[kind][0])}")
+            raise Foreign("extra-field", kind, min(fields - FORMS[kind][0]))
     for name in ["term", *(name for name in fields if name.startswith(("last_", "prev_")))]:
         if type(body.get(name)) is not int:
-            raise Foreign(f"the {name} of {kind} is no integer")
+            raise Foreign("field-type", kind, name)
     if kind == "append_entries" and not isinstance(body["entries"], list | None):
-        raise Foreign("the entries of append_entries are no list")
+        raise Foreign("field-type", kind, "entries")
     if body.get("candidate_id", body.get("leader_id", envelope.src)) != envelope.src:
-        raise Foreign(f"{kind} names another node than its sender")
+        raise Foreign("relayed", kind)
 
 
 def _term_of(entry: Any) -> Any:
@@ -222,7 +223,15 @@ def _term_of(entry: Any) -> Any:
     return entry.get("term") if isinstance(entry, dict) else None
 
 
-def breach(rule: str, text: str, hint: str, *proof: Message) -> Finding:
-    """Says that these messages break a rule. `rule` is the name of its page in `make why`."""
-    last, ids = proof[-1], tuple(message.envelope.id for message in proof)
-    return Finding(text, hint, node=last.src, time=last.time, messages=ids, topic=rule)
+def violation(
+    code: RaftCode, nodes: Sequence[str], proof: Sequence[Message], **details: Any
+) -> Finding:
+    """Returns a warning that the messages in `proof` violate an invariant.
+
+    The terms and entries among the details are also its values, so that the trace favors them.
+    """
+    values = [value for name, value in details.items() if name.endswith(("term", "entry"))]
+    ids = [message.envelope.id for message in proof]
+    return Finding(
+        code, "warning", [*nodes], values=values, messages=ids, time=proof[-1].time, details=details
+    )

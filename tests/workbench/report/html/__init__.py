@@ -12,7 +12,6 @@ from html import escape
 from pathlib import Path
 from urllib.parse import quote
 
-from workbench.checkers.drawing import tag
 from workbench.clock import SECOND
 from workbench.explain import explain, witness
 from workbench.model.finding import Finding
@@ -20,11 +19,19 @@ from workbench.model.history import shorten
 from workbench.model.options import launcher
 from workbench.model.record import Record
 from workbench.model.verdict import VERDICT_WORDS, get
+from workbench.report.diagnostics import headline, render
+from workbench.report.drawing import tag
 from workbench.report.html import charts
 from workbench.report.html.charts import seconds
 from workbench.report.html.diagram import CLIENTS_LANE, diagram
 from workbench.report.html.window import LogLine, Window, natural_key
-from workbench.report.summary import legend, safety_warnings, served_fraction, table
+from workbench.report.summary import (
+    describe_failure,
+    legend,
+    safety_warnings,
+    served_fraction,
+    table,
+)
 from workbench.report.trace.exchanges import choose_exchanges, remarks
 from workbench.report.trace.lines import of_network
 from workbench.report.trace.weights import heaviest, weigh
@@ -40,7 +47,6 @@ MAX_LINKS_PER_FOLDER = 30
 MAX_FAILURE_MESSAGES = 60  # in the diagram of a failure
 MAX_MESSAGES_WEIGHED = 100_000  # in a longer run, choosing the messages of a failure is too slow
 COLOUR_BY_SEVERITY = {"warning": "unknown", "note": "unfinished"}  # of findings that fail no test
-MAX_RULE_NAME_CHARS = 99  # in the file name of the page that `make why` writes
 STYLE = (Path(__file__).parent / "page.css").read_text("utf-8")
 
 
@@ -68,10 +74,10 @@ def html(window: Window) -> str:
     small_run, why = "\n".join(_small_run(record)), "\n".join(_reasons(window))
     if small_run and why:
         reasons = (
-            finding.text for finding in window.findings if finding.severity in ("cause", "reason")
+            finding for finding in window.findings if finding.severity in ("cause", "reason")
         )
-        headline = shorten(next(reasons, "it was valid"), MAX_REASON_CHARS)
-        why = tag("details", tag("summary", f"The whole run: {escape(headline)}") + why)
+        problem = next((headline(finding, record) for finding in reasons), "valid")
+        why = tag("details", tag("summary", f"Original test: {escape(problem)}") + why)
     traffic = "\n".join(_traffic(window))
     is_traffic_first = record.valid is False and not small_run
     traffic_above, traffic_below = (traffic, "") if is_traffic_first else ("", traffic)
@@ -148,7 +154,7 @@ def _small_run(record: Record) -> Iterator[str]:
     if not small_run or small_run.unreadable_files:  # another version may have written it
         return
     yield tag("h2", f"A small run that {'' if record.valid else 'also '}fails")
-    yield tag("p", escape(witness.sentence(small_run)), style="white-space: pre-line")
+    yield tag("p", escape(describe_failure(small_run)), style="white-space: pre-wrap")
     yield _failure_diagram(Window(small_run, []))
     yield tag("p", tag("code", escape(store.command(folder))), class_="note")
 
@@ -181,12 +187,10 @@ def _finding(window: Window, finding: Finding) -> str:
     """Writes a finding, and draws the messages that it names."""
     messages = [window.named_messages[id] for id in finding.messages if id in window.named_messages]
     drawing = diagram(messages) if messages else ""
-    text = f"Warning: {finding}" if finding.severity == "warning" else str(finding)
-    store_folder = window.record.folder.resolve().parents[1]
-    rule_page = store_folder / "why" / f"{finding.topic[:MAX_RULE_NAME_CHARS]}.html"
-    content = escape(shorten(text, MAX_REASON_CHARS))
-    if rule_page.is_file():
-        content += " " + tag("a", "Why is there this rule?", href=f"../../why/{rule_page.name}")
+    content = escape(shorten(render(finding, window.record), MAX_REASON_CHARS))
+    page = f"why/{finding.code}.html"  # written by `make why`
+    if (window.record.folder.resolve().parents[1] / page).is_file():
+        content += " " + tag("a", "Why does Raft need this rule?", href=f"../../{page}")
     colour = COLOUR_BY_SEVERITY.get(finding.severity, "")
     return tag("li", content + drawing, class_=colour)
 
@@ -237,7 +241,7 @@ def _traffic(window: Window) -> Iterator[str]:
     record = window.record
     can_weigh = len(record.messages) <= MAX_MESSAGES_WEIGHED
     if window.is_whole and witness.indices(record) and can_weigh:
-        yield tag("h2", "The messages that have most to do with the first reason")
+        yield tag("h2", "Messages related to the first anomaly")
         yield _failure_diagram(window)
     elif times := [message.sent_at for message in window.drawn_messages]:
         yield tag("h2", escape(f"Messages from {seconds(times[0])} to {seconds(times[-1])}"))

@@ -12,10 +12,10 @@ from collections.abc import Iterable, Iterator
 from heapq import nlargest
 from html import escape
 
-from workbench.checkers.drawing import svg_title, tag
 from workbench.clock import MILLISECOND, SECOND, milliseconds
 from workbench.model import edn
 from workbench.model.history import OUTCOMES, Operation, outcome, shorten
+from workbench.report.drawing import svg_title, tag
 from workbench.report.html.window import Fault, Window
 
 SAMPLE_SIZE = 500  # operations of a type in its sample, and among its slowest ones

@@ -14,9 +14,9 @@ from collections.abc import Collection, Mapping, Sequence
 from html import escape
 from types import MappingProxyType
 
-from workbench.checkers.drawing import svg_title, tag
 from workbench.model.history import shorten
 from workbench.model.journal import Envelope
+from workbench.report.drawing import svg_title, tag
 from workbench.report.html.charts import seconds
 from workbench.report.html.window import LOG_RESOLUTION_NS, LogLine, natural_key
 from workbench.report.trace import MARK

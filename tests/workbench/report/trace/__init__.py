@@ -61,7 +61,7 @@ def abridged(lines: Sequence[Line]) -> list[str]:
     width = max((len(who[place]) for place in kept), default=0)
     for is_kept, places in groupby(range(len(lines)), kept.__contains__):
         if not is_kept:
-            types = Counter(lines[place].text.lstrip("- ").split()[0] for place in places)
+            types = Counter(lines[place].type for place in places)
             commonest = ", ".join(type for type, _ in types.most_common(3))
             texts.append(f"        ... {types.total()} more: {commonest}")
             continue

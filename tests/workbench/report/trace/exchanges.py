@@ -78,7 +78,7 @@ def _fold(record: Record, exchanges: Sequence[Exchange]) -> list[Exchange]:
     change by a client. Between servers, only the last change is a landmark.
     """
     marked, old = witness.message_ids(record), {*old_values(record)}
-    if record.metadata.crash:  # one of the last messages may have caused it
+    if record.metadata.abort:  # one of the last messages may have caused it
         marked |= {message.id for message in record.messages[-CRASH_SUSPECTS:]}
     named = {exchange.first.id for exchange in exchanges if marked & exchange.ids}
     changes = [

@@ -20,7 +20,7 @@ from workbench.report.trace.exchanges import (
     choose_exchanges,
     old_values,
 )
-from workbench.report.trace.weights import weigh
+from workbench.report.trace.weights import reason_numbers, weigh
 from workbench.report.trace.wording import (
     IDS,
     MAX_CHARS,
@@ -39,6 +39,7 @@ class Line(NamedTuple):
     names: tuple[str, ...]  # the sender and the receivers, or a node
     text: str
     weight: float  # infinite if the reason for the verdict is about it
+    type: str = "event"  # of the message
 
 
 class Timelines:
@@ -71,7 +72,7 @@ class Timelines:
 def of_messages(record: Record) -> Iterator[Line]:
     """Yields a line for each message, or for a request and its reply."""
     exchanges, old = choose_exchanges(record), {*old_values(record)}
-    marked, values = witness.message_ids(record), {*values_in(witness.sentence(record))}
+    marked, (_, values) = witness.message_ids(record), reason_numbers(record)
     timelines = Timelines(exchanges)
     answers = [
         message
@@ -108,7 +109,7 @@ def of_messages(record: Record) -> Iterator[Line]:
     def line(message: Envelope, rest: str, weight: float) -> Line:
         weight = math.inf if message.id in marked else weight
         names = message.src, message.dest
-        return Line(message.sent_at, message.id, names, text(message) + rest, weight)
+        return Line(message.sent_at, message.id, names, text(message) + rest, weight, message.type)
 
     for exchange, weight in zip(exchanges, weigh(record, exchanges), strict=True):
         request, reply, repetitions = exchange.first, exchange.reply, exchange.repetitions

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import math
-import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from itertools import pairwise
 
 from workbench.explain import witness
+from workbench.model import edn
 from workbench.model.record import Record
 from workbench.report.trace.exchanges import CHANGES_DATA, Exchange
 from workbench.report.trace.wording import values_in
 
-KEY = re.compile(r'\bkey "?(\d+)')  # in the reason for a verdict
 TYPE_WEIGHT = 0.3  # of a message's type, where a value weighs 1
 MIN_WEIGHT_SHARE = 0.1  # of the greatest weight; a lighter line is left out
 
@@ -24,8 +23,8 @@ def weigh(record: Record, exchanges: Sequence[Exchange]) -> list[float]:
     Its *clues* are the values and keys that the reason names, too. A rare clue weighs more than a
     common one, and an exchange weighs less the farther it is from those that the reason names.
     """
-    why = witness.sentence(record)
-    clues = [_clues(exchange, why) for exchange in exchanges]
+    keys, values = reason_numbers(record)
+    clues = [_clues(exchange, keys, values) for exchange in exchanges]
     frequency = Counter[str]()  # of each clue and each type
     for exchange, shared in zip(exchanges, clues, strict=True):
         for feature in {*shared, exchange.first.type}:
@@ -59,9 +58,15 @@ def _distances(record: Record, exchanges: Sequence[Exchange]) -> list[int]:
     return [min(abs(place - mark) for mark in marks) for place in range(end)]
 
 
-def _clues(exchange: Exchange, why: str) -> set[str]:
-    """Returns the values and keys of the reason that an exchange has, too."""
-    values, keys = {*values_in(why)}, {*KEY.findall(why)}
+def reason_numbers(record: Record) -> tuple[set[str], set[str]]:
+    """Returns the integers in the keys of the first reason, and those in its keys and values."""
+    reason = witness.first_reason(record)
+    keys, values = (reason.keys, reason.values) if reason else ([], [])
+    return {*values_in(edn.dumps(keys))}, {*values_in(edn.dumps([keys, values]))}
+
+
+def _clues(exchange: Exchange, keys: Set[str], values: set[str]) -> set[str]:
+    """Returns the keys and values of the reason that also occur in an exchange."""
     numbers = values_in(" ".join(message.body for message in exchange.both))
     clues = values & {*numbers}
     for key, value in pairwise(numbers):  # small values are everywhere, but not with this key

@@ -27,7 +27,7 @@ def seconds(time: int) -> str:
 
 
 def values_in(text: str) -> list[str]:
-    """Returns the whole numbers in a sentence or a body, without the ids of messages."""
+    """Returns the integers in a JSON or EDN text, except for message ids."""
     return VALUE.findall(IDS.sub("", text))
 
 

@@ -1,5 +1,7 @@
-"""Draws contradictions as SVG, in light and dark mode: a cycle of transactions, and the longest
-orders of a register's operations."""
+"""Renders the checkers' files: Elle's explanations, and SVG drawings of anomalies.
+
+A drawing shows a dependency cycle or a register's partial linearizations, in light or dark mode.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,12 @@ from itertools import accumulate, pairwise
 from textwrap import wrap
 
 from workbench.checkers.register import Analysis
-from workbench.model.history import Op, Operation, shorten, show
+from workbench.model.finding import Finding
+from workbench.model.history import Operation, shorten, show
+from workbench.model.record import Record
+from workbench.report.diagnostics import headline, render
+from workbench.report.diagnostics.anomalies import edge_lines
+from workbench.report.diagnostics.template import Fields
 
 # Lengths are in pixels.
 MARGIN = 20
@@ -38,6 +45,17 @@ ARROWHEAD = (
 )
 Point = tuple[float, float]
 INVALID_XML_CHAR = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+
+
+def file_text(data: Analysis | Finding | list[Finding], record: Record) -> str:
+    """Renders an entry of `Verdict.files`: a register, a cycle, or examples of one anomaly."""
+    if isinstance(data, Analysis):
+        return _linearizations(data, record)
+    if isinstance(data, Finding):
+        return _cycle(data, record)
+    texts = dict.fromkeys(render(finding, record) for finding in data)
+    type = data[0].details.get("type", data[0].code)
+    return "\n".join(f"{type} #{number}\n\n{text}\n" for number, text in enumerate(texts))
 
 
 def tag(name: str, content: str = "", **attributes: object) -> str:
@@ -98,30 +116,35 @@ TXN_LEFT = 60  # leaves room for the arrow back to T1
 MAX_TXN_CHARS = 70
 
 
-def cycle(heading: str, txns: Sequence[Op], steps: Sequence[tuple[str, str]]) -> str:
-    """Draws transactions from top to bottom, each with the reason why the next one comes later.
-
-    The last arrow leads back to the first transaction. That is the contradiction.
-    """
-    drawing = Drawing()
-    y = drawing.text(MARGIN, MARGIN, heading) + LINE_HEIGHT
+def _cycle(finding: Finding, record: Record) -> str:
+    """Draws the transactions of a cycle from top to bottom, with an edge back to the first."""
+    drawing, fields = Drawing(), Fields(finding, record)
+    y = drawing.text(MARGIN, MARGIN, headline(finding, record)) + LINE_HEIGHT
     first = y + LINE_HEIGHT
-    for number, (op, (kind, words)) in enumerate(zip(txns, steps, strict=True)):
-        value = show(op.value, MAX_TXN_CHARS)
-        label = f"T{number + 1}: {value} (process {op.process}, event {op.index})"
+    for number, (index, edge) in enumerate(
+        zip(finding.operations, edge_lines(fields), strict=True)
+    ):
+        op, event = record.events[index], fields.ops[number]
+        label = f"T{number + 1}: {show(op.value, MAX_TXN_CHARS)} ({event.client} {event.at})"
         width = CHAR_WIDTH * len(label) + 20
-        drawing.box(TXN_LEFT, y, width, op.type, show(op.value, MAX_TOOLTIP_CHARS))
+        drawing.box(
+            TXN_LEFT,
+            y,
+            width,
+            "info" if op.type == "invoke" else op.type,
+            show(op.value, MAX_TOOLTIP_CHARS),
+        )
         drawing.text(TXN_LEFT + 10, y + 9, label)
         y += BOX_HEIGHT
-        last = number + 1 == len(txns)
-        end = drawing.text(TXN_LEFT + 30, y + 5, f"{kind}: {words}", "bad" if last else "") + 5
+        last = number + 1 == len(fields.ops)
+        end = drawing.text(TXN_LEFT + 30, y + 5, edge, "bad" if last else "") + 5
         if not last:
             drawing.arrow([(TXN_LEFT + 15, y), (TXN_LEFT + 15, end)])
             y = end
     bend, bottom = TXN_LEFT - 30, y - LINE_HEIGHT
     back = [(TXN_LEFT, bottom), (bend, bottom), (bend, first), (TXN_LEFT, first)]
     drawing.arrow(back, "bad")
-    drawing.text(TXN_LEFT + 30, end, "So T1 would come before itself, which is impossible.", "bad")
+    drawing.text(TXN_LEFT + 30, end, "So T1 precedes itself, which is a contradiction.", "bad")
     return str(drawing)
 
 
@@ -133,29 +156,30 @@ EVENT_SPACING = 50  # at least MAX_PATH_STEPS times STEP_SPACING
 STEP_SPACING = 6  # between two steps at the same time
 
 
-def orders(name: str, operations: Sequence[Operation], analysis: Analysis) -> str:
-    """Draws the operations that matter to an impossible one. Time goes to the right.
+def _linearizations(analysis: Analysis, record: Record) -> str:
+    """Draws the operations around one that cannot be linearized. Time runs from left to right.
 
-    Each line is an order that the checker tried. It ends, in red, at the impossible operation.
+    Each line is a partial linearization. It ends, in red, at that operation.
     """
-    failed = analysis.witnesses[0]
-    selection = _relevant_operations(operations, analysis)
-    spans = _spans(selection)
-    drawing = Drawing()
-    y = drawing.text(MARGIN, MARGIN, f"{name[0].upper()}{name[1:]} is not linearizable")
-    y = drawing.text(MARGIN, y, analysis.why, "bad") + LINE_HEIGHT
+    failed, finding = analysis.failed, analysis.finding
+    assert failed and finding
+    selection = _relevant_operations(analysis, failed)
+    spans, drawing, fields = _spans(selection), Drawing(), Fields(finding, record)
+    y = drawing.text(MARGIN, MARGIN, fields.fill("The history of {key} is not linearizable"))
+    y = drawing.text(MARGIN, y, render(finding, record), "bad") + LINE_HEIGHT
+    clients = {op.process: fields.event(op.start_index).client for op in selection}
     tops = {}
     right = max(end for _, end in spans.values())
-    for process in sorted({op.process for op in selection}, key=int):
+    for process in sorted(clients, key=int):
         tops[process] = y
-        drawing.text(MARGIN, y + 7, f"process {process}")
+        drawing.text(MARGIN, y + 7, clients[process])
         drawing.arrow([(TRACK_LEFT, y + BOX_HEIGHT / 2), (right, y + BOX_HEIGHT / 2)], "track")
         y += TRACK_HEIGHT
     for op in selection:
         left, end = spans[op.start_index]
         kind = f"{op.type} bad" if op == failed else op.type
         drawing.box(left, tops[op.process], end - left, kind, _details(op))
-    y = drawing.text(MARGIN, y, "The longest orders that the checker found:")
+    y = drawing.text(MARGIN, y, "The longest partial linearizations:")
     for number, path in enumerate(analysis.final_paths, 1):
         down = BOX_HEIGHT - 16 + 12 * number / len(analysis.final_paths)  # orders lie side by side
         # Each step is drawn within its operation, and after the step before it.
@@ -165,11 +189,13 @@ def orders(name: str, operations: Sequence[Operation], analysis: Analysis) -> st
             (x, tops[step.operation.process] + down) for x, step in zip(moments, path, strict=True)
         ]
         for step, line in zip(path[1:], pairwise(points), strict=True):
-            words = step.problem or f"{_label(step.operation)}: {step.before}, then {step.after}"
-            drawing.arrow(line, "bad" if step.problem else "", words)
-        steps = ", ".join(_label(step.operation) for step in path[:-1]) or "no operation"
-        words = f"{number}. At first it was {path[0].before}. After {steps}: {path[-1].problem}."
-        y = drawing.text(MARGIN, y, words)
+            tooltip = f"{_label(step.operation)}: {show(step.before)} → {show(step.after)}"
+            drawing.arrow(line, "bad" if step is path[-1] else "", tooltip)
+        steps = ", ".join(_label(step.operation) for step in path[:-1]) or "no operations"
+        outcome = f"The value is then {show(path[-1].before)}, which rules out {_label(failed)}"
+        y = drawing.text(
+            MARGIN, y, f"{number}. Starting from {show(path[0].before)}: {steps}. {outcome}."
+        )
     for op in selection:  # last, so that no arrow covers a text
         drawing.text(spans[op.start_index][0] + 8, tops[op.process], _label(op))
     return str(drawing)
@@ -186,13 +212,13 @@ def _details(op: Operation) -> str:
     return f"{text}: {op.type}{error}, from event {op.start_index} to {end}"
 
 
-def _relevant_operations(operations: Sequence[Operation], analysis: Analysis) -> list[Operation]:
-    """Selects the operations of the orders, and the ok ones concurrent with the impossible one."""
+def _relevant_operations(analysis: Analysis, failed: Operation) -> list[Operation]:
+    """Selects the operations on the final paths, and the ok ones concurrent with `failed`."""
     placed = {step.operation.start_index for path in analysis.final_paths for step in path}
-    begin, end = analysis.witnesses[0].start_index, analysis.witnesses[0].end_index or 0
+    begin, end = failed.start_index, failed.end_index or 0
     return [
         op
-        for op in operations
+        for op in analysis.operations
         if op.start_index in placed
         or (op.type == "ok" and op.start_index < end and (op.end_index or 0) > begin)
     ]

@@ -1,0 +1,175 @@
+"""An example of every diagnostic. Where it is cheap, the code under test produces the finding."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from test_workbench.support import anomalies, protocol, raft_messages
+from test_workbench.support.findings import find
+from workbench.checkers import raft
+from workbench.clock import SECOND
+from workbench.model.finding import Code, Finding, Severity
+from workbench.model.history import Op
+from workbench.model.journal import Envelope, Journal
+from workbench.model.options import Options
+from workbench.model.record import Record
+from workbench.run.process import exit_failure
+
+OPTIONS = Options(bin=Path("node"), node_count=2, concurrency=1, seed=1)
+ECHO = '{"echo": "hi", "type": "echo", "msg_id": 1}'
+ECHO_OK = '{"type": "echo_ok", "echo": "hi", "in_reply_to": 1}'
+INIT_OK = '{"type": "init_ok", "in_reply_to": 1}'
+BODIES = [
+    ECHO,
+    '{"type": "read", "key": 0, "msg_id": 7}',
+    '{"type": "read_ok", "value": 3, "in_reply_to": 7}',
+    '{"type": "echo_ok", "echo": "hi", "inReplyTo": 1}',
+    '{"type": "echo_ok", "echo": "hi", "in_reply_to": "1"}',
+    ECHO_OK,
+    '{"type": "error", "code": 10, "text": "no handler for read", "in_reply_to": 7}',
+]
+TIMEOUTS = [7, "timeout", "", ""]
+OUTCOMES = [
+    [58, "error", "11", '"not a leader"'],
+    TIMEOUTS,
+    [2, "error", "99", ""],
+    [1, "malformed", "", ""],
+]
+WAITING = {"node": "n0", "since": SECOND, "peer": "lin-kv", "request": BODIES[1], "answered": True}
+
+
+def record_of(history: list[Op], has_clients: bool = False) -> Record:
+    """Returns a record with this history. With `has_clients`, process 0 is c1, and so on."""
+    record = Record(OPTIONS, Path(), history)
+    record.metadata.clients = [f"c{int(op.process) + 1}" for op in history if has_clients]
+    return record
+
+
+def example(code: Code, *messages: int, severity: Severity = "reason", **details: Any) -> Finding:
+    """Returns a finding about n0. `messages` are indices in BODIES."""
+    return Finding(code, severity, ["n0"], messages=[*messages], details=details)
+
+
+def reply(case: str, type: str, output: str, **details: Any) -> Finding:
+    return example(
+        "malformed-reply", severity="warning", case=case, type=type, output=output, **details
+    )
+
+
+def exited(status: int, *stderr: str) -> Finding:
+    return exit_failure("n0", status, stderr, "/me/node").finding
+
+
+def unsimulated(case: str, **details: Any) -> Finding:
+    finding = example("cannot-simulate", case=case, **details)
+    return replace(finding, nodes=[]) if "program" in details else finding
+
+
+FINDINGS = [
+    example("inconclusive", case="stopped-early"),
+    example(
+        "cycle-exists",
+        type="PL-SI-cycle-exists",
+        model="snapshot-isolation",
+        indices=[2, 3],
+        edges=["ww", "wr"],
+        allows_rw=True,
+    ),
+    example("no-election", wait=6 * SECOND, received=120),
+    protocol.validate(protocol.message("c1", src="n1"), "n1"),
+    reply("wrong-type", "init", '{"type": "ok"}', expected_type="init_ok", expected=INIT_OK),
+    reply("missing-field", "read", '{"Value": 1}', field="value", spelling="Value"),
+    reply("extra-fields", "write", '{"key": 0, "value": 1}', fields=["key", "value"]),
+    reply("not-an-integer", "read", '{"value": 1.0}', field="value"),
+    reply("not-an-object", "poll", '{"msgs": []}', field="msgs"),
+    reply("not-a-list", "read", '{"messages": {}}', field="messages", is_empty_object=True),
+    reply("not-a-log", "poll", '{"msgs": {"9": [4]}}', field="9"),
+    reply("micro-op", "txn", '{"txn": [7]}', micro_op="7", read='["r", key, list]', write="append"),
+    reply("error-code", "cas", '{"type": "error"}'),
+    exited(0),
+    exited(-11, "starting", "out of memory"),
+    exited(1, "Traceback (most recent call last):", '  File "/me/node", line 7', "KeyError: 1"),
+    exited(1, "ModuleNotFoundError: No module named 'node'"),
+    exited(1, "bufio.Scanner: token too long"),
+    exited(127, "/usr/bin/env: 'python3\\r': No such file or directory"),
+    exited(1, "cannot open node.jar").with_details(file="node.jar", folder="/me", cwd="/scratch"),
+    example("cannot-start", program="/me/node", error="Permission denied"),
+    example("cannot-start", program="/me/node", case="no-interpreter", output="#!/bin/sh\r\n"),
+    example("cannot-start", program="/me/node.js", case="no-shebang"),
+    example("cannot-start", program="/me/node", case="no-constant", names=["SIZE"]),
+    example("setup-timeout", type="init", timeout=10.0, expected=INIT_OK),
+    example("line-too-long", limit=200_000_000),
+    unsimulated("not-python", program="/me/node"),
+    unsimulated("no-node-py", program="/me/node"),
+    unsimulated("thread"),
+    unsimulated("sleep", seconds=0.5),
+    unsimulated("slow-handler", function="echo", location="echo.py:7", seconds=5.2),
+    unsimulated("blocked-handler"),
+    unsimulated("message-flood", limit=20_000),
+    unsimulated("timer-flood", limit=20_000),
+    example("unknown-operation", workload="echo", operation="[0 0 :read nil]"),
+    example("write-failed", file="stdout", error="Broken pipe"),
+    example("deadlock"),
+    example("checker-bug", error="KeyError('term')"),
+    example("interrupted", case="starting", by="SIGINT"),
+    example("interrupted", case="running", by="SIGINT", after=3 * SECOND),
+    example("interrupted", case="analysis", by="SIGINT"),
+    example(
+        "never-ok", type="echo", outcomes=[TIMEOUTS], timeout=5.0, request=ECHO, expected=ECHO_OK
+    ),
+    example("never-ok", type="", is_running=True, outcomes=[], timeout=5.0),
+    example("low-availability", ok_fraction=0.5, outcomes=[TIMEOUTS], timeout=1.0),
+    example("many-failures", failures=7, total=41, outcomes=[TIMEOUTS], timeout=1.0),
+    example("many-failures", failures=68, total=199, outcomes=OUTCOMES, timeout=1.0),
+    example("failed-result", part="workload", entries=":lost [17]"),
+    example("strict-mode"),
+    example("more-findings"),
+    example("node-error", error="KeyError: 1", location="/me/node:7"),
+    example("isolated-nodes"),
+    replace(
+        example("message-storm", per_op=1000.0, times=5000, output='{"type": "add"}'),
+        nodes=["n0", "n1"],
+    ),
+    example(
+        "unsupported-request", case="service", receiver="lin-tso", type="read", supported=["ts"]
+    ),
+    example("unsupported-request", 1, 6, case="node", receiver="n1", type="read"),
+    example("cas-type-mismatch", service="seq-kv", expected='"3"', actual="3"),
+    example("message-before-init", 1, sender="n1"),
+    example("misaddressed-reply", 3, case="no-id", client="c1", expected=1, spelling="inReplyTo"),
+    example("misaddressed-reply", 4, case="wrong-id", client="c1", expected=1, actual='"1"'),
+    example("misaddressed-reply", 5, case="to-itself", client="c1"),
+    example("stdout-stuck", 0, case="no-newline", output=ECHO_OK),
+    example("stdout-stuck", 0, case="closed"),
+    example("stdout-stuck", 0, case="silent"),
+    example("stdin-unread", 0, case="waiting", chain=[WAITING]),
+    example("stdin-unread", 0, case="starting", chain=[{"node": "n0", "since": 0}]),
+    example("stalled-handler", 0, 1, 2, type="echo", peer="lin-kv", received_at=SECOND),
+    example("node-unavailable", 0, case="down"),
+    example("node-unavailable", 0, case="undelivered"),
+    example("node-unavailable", 0, case="killed", stopped_at=SECOND),
+    example("node-unavailable", 0, case="paused", stopped_at=SECOND),
+    example("challenge-goals", case="met", challenge="3e"),
+    example(
+        "challenge-goals", case="missed", challenge="3d", per_op=[48.0, 30], maximum=[750, 600]
+    ),
+    example("missed-rate", rate=100.0, reached=12.5, timeouts=3),
+    example("zero-rate"),
+]
+
+
+def examples() -> Iterator[tuple[Finding, Record]]:
+    """Yields findings with their records. The histories of lin-kv have client ids, as in a run."""
+    for workload, group in anomalies.EXAMPLES.items():
+        for each in group:
+            record = record_of(anomalies.history(each.text), has_clients=workload == "lin-kv")
+            yield find(each.check(workload).findings, each.code, **each.fields), record
+    for *_, exchange in [*raft_messages.VIOLATIONS, *raft_messages.FOREIGN]:
+        record = raft_messages.recorded(*exchange)
+        yield next(raft.check(record)), record
+    journal = Journal(Envelope(id, "", "", 0, "", body) for id, body in enumerate(BODIES))
+    for finding in [*(protocol.validate(line) for line, *_ in protocol.LINES), *FINDINGS]:
+        yield finding, Record(OPTIONS, Path(), journal=journal)

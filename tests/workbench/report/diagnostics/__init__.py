@@ -1,0 +1,77 @@
+"""Renders findings as text. This package holds the wording of every diagnostic.
+
+    template    the template language
+    anomalies   what the checkers find in a history
+    raft        Raft's invariants
+    protocol    protocol violations, and events that stop a run
+    notes       what a run as a whole shows
+
+A diagnostic names the problem, gives the evidence and, where it can, suggests what to try. It
+states only what the run proves.
+"""
+
+from __future__ import annotations
+
+import re
+from copy import copy
+from textwrap import indent
+from typing import Any
+
+from workbench.model.finding import Code, Finding
+from workbench.model.record import Record
+from workbench.report.diagnostics import anomalies, notes, protocol, raft
+from workbench.report.diagnostics.template import Fields, Template
+
+TEMPLATES: dict[Code, Template] = (
+    anomalies.TEMPLATES | raft.TEMPLATES | protocol.TEMPLATES | notes.TEMPLATES
+)
+# For a workload under development, whose codes have no templates yet.
+DEFAULT_TEMPLATE = Template("{code}", "<{ops:and}>")
+
+
+def render(finding: Finding, record: Record, label: bool = True) -> str:
+    """Returns the text of a finding, which may have several lines.
+
+    `record` resolves the finding's operations and messages. With `label`, a warning begins with
+    "Warning:".
+    """
+    problem, evidence, hint, quote = _parts(finding, record)
+    prefix = "Warning: " if label and finding.severity == "warning" else ""
+    more = f" ({finding.count - 1:,} more like this)" if finding.count > 1 else ""
+    first = f"{prefix}{problem}{': ' if evidence else ''}{evidence}{more}"
+    return "\n".join(filter(None, [first, indent(quote, "    "), indent(hint, "  ")]))
+
+
+def headline(finding: Finding, record: Record) -> str:
+    """Returns the problem of a finding, without its evidence."""
+    return _parts(finding, record)[0]
+
+
+def rendered(value: Any, record: Record) -> Any:
+    """Returns a copy of results in which each finding is replaced by its text."""
+    if isinstance(value, Finding):
+        return render(value, record, label=False)
+    if isinstance(value, dict):
+        value = copy(value)  # keeps the tag of a TaggedMap
+        value |= {key: rendered(item, record) for key, item in value.items()}
+    elif isinstance(value, list):
+        value = type(value)(rendered(item, record) for item in value)
+    return value
+
+
+def _parts(finding: Finding, record: Record) -> list[str]:
+    """Returns the problem, evidence, hint and quote. A bug here must not cost a run its verdict."""
+    template = TEMPLATES.get(finding.code, DEFAULT_TEMPLATE)
+    variant = template.cases.get(finding.details.get("case", ""), template)
+    problem, evidence, hint, quote = (
+        a or b for a, b in zip(variant[:4], template[:4], strict=True)
+    )
+    output = finding.details.get("output", "")
+    rows = protocol.OUTPUT_HINTS.get(finding.code, {})
+    hint = next((rows[pattern] for pattern in rows if re.search(pattern, output)), hint)
+    try:
+        fields = Fields(finding, record)
+        extra = template.extra(fields) if template.extra else {}
+        return [fields.fill(part, **extra).strip() for part in (problem, evidence, hint, quote)]
+    except Exception as error:
+        return [finding.code, f"cannot be rendered ({error!r})", "", ""]

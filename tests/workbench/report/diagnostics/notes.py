@@ -1,0 +1,191 @@
+"""Diagnostics for what a run as a whole shows: failed operations, and why requests timed out."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from workbench.model.finding import Code
+from workbench.model.protocol import ERRORS
+from workbench.report.diagnostics.template import Fields, Template, case
+
+MAX_OUTCOMES = 3  # listed in a diagnostic
+ERROR_NAMES = {str(code): name for code, (name, _) in ERRORS.items()}
+OUTCOMES = {
+    "timeout": "timed out after {timeout:g} s",
+    "malformed": "got a malformed reply",
+    "error": "got error {error}< ({name})>< {text}>",
+}
+UNKNOWN_ERROR_HINT = (
+    "<{has_unknown_error}An error code that Maelstrom does not define leaves the outcome unknown. "
+    "If the operation definitely had no effect, use one of: "
+    + ", ".join(
+        f"{code} ({name})" for code, (name, definite) in ERRORS.items() if definite and code >= 11
+    )
+    + ".>"
+)
+STDIN_LINE = (
+    "{node} has not read stdin since {since:seconds}<, when it sent {peer} {request}>"
+    "<{answered}, to which {peer} has replied>"
+)
+
+
+def _outcomes(fields: Fields) -> dict[str, Any]:
+    """Describes how operations failed: "7 timed out after 1 s, 2 got a malformed reply"."""
+    outcomes = fields.details["outcomes"]
+    counts = [f"{count:,}" for count, *_ in outcomes]
+    texts = [
+        fields.fill(OUTCOMES[kind], error=code, name=ERROR_NAMES.get(code), text=text)
+        for _, kind, code, text in outcomes[:MAX_OUTCOMES]
+    ]
+    listed = [
+        *map(" ".join, zip(counts, texts, strict=False)),
+        *["..."][: len(counts) - len(texts)],
+    ]
+    return {
+        "listed": ", ".join(listed) or "none has completed",
+        "summary": texts[0] if len(texts) == 1 else f"did not succeed: {', '.join(listed)}",
+        "has_unknown_error": any(
+            kind == "error" and code not in ERROR_NAMES for _, kind, code, _ in outcomes
+        ),
+    }
+
+
+TEMPLATES: dict[Code, Template] = {
+    # The verdict
+    "never-ok": Template(
+        "No <{type} >operation <{is_running}has >succeeded<{is_running} yet>",
+        "{listed}",
+        "A valid run needs at least one success for each kind of operation."
+        "<\nRequest: {request}\nExpected reply (with example values): {expected}>",
+        extra=_outcomes,
+    ),
+    "low-availability": Template(
+        "Only {ok_fraction:.1%} of operations succeeded, which is below --availability",
+        "{listed}",
+        UNKNOWN_ERROR_HINT,
+        extra=_outcomes,
+    ),
+    "many-failures": Template(
+        "{failures:,} of {total:,} operations {summary}", hint=UNKNOWN_ERROR_HINT, extra=_outcomes
+    ),
+    "failed-result": Template("Not valid according to results.edn", "<{part} >{{{entries}}}"),
+    "strict-mode": Template("The run failed because --strict treats warnings as errors"),
+    "more-findings": Template("See results.edn for more anomalies"),
+    # The nodes
+    "node-error": Template(
+        "{nodes:and} logged an error< at {location}>", "{error}", "See node-logs/{node}.log."
+    ),
+    "isolated-nodes": Template(
+        "The nodes never communicate", "they exchanged no messages and share no service"
+    ),
+    "message-storm": Template(
+        "Message storm",
+        "the nodes sent {per_op:,.0f} messages per operation; the most frequent one, from "
+        "{node} to {nodes[1]}, was sent {times:,} times",
+        quote="{output}",
+    ),
+    "unsupported-request": Template(
+        "Unsupported request",
+        cases={
+            "service": case(
+                '{node} sent "{type}" to {receiver}, which does not reply to it',
+                "{receiver} supports {supported:names}.",
+            ),
+            "node": case(
+                '{node} sent "{type}" to {receiver}, which replied with error 10 (not-supported)',
+                quote="<{messages[1]}>",
+            ),
+        },
+    ),
+    "cas-type-mismatch": Template(
+        "Type mismatch",
+        "{node} sent {service} a cas from {expected}, but the stored value is {actual}",
+        "A string never equals a number.",
+    ),
+    # Requests without a reply
+    "message-before-init": Template(
+        "Message before init",
+        "{node} received a message from {sender} before its own init",
+        "This also happens in Maelstrom. Queue or ignore such messages until init arrives.",
+        "<{messages[0]}>",
+    ),
+    "misaddressed-reply": Template(
+        "Misaddressed reply",
+        hint='<Rename "{spelling}" to "in_reply_to". >A reply must repeat the "msg_id" of its '
+        "request, here the integer {expected}.",
+        quote="<{messages[0]}>",
+        cases={
+            "no-id": case('{node} sent {client} a message without "in_reply_to"'),
+            "wrong-id": case('{node} sent {client} a message whose "in_reply_to" is {actual}'),
+            "to-itself": case(
+                "{node} sent the reply for {client} to itself",
+                'Set "dest" to the "src" of the request.',
+            ),
+        },
+    ),
+    "stdout-stuck": Template(
+        "Request to {node} timed out",
+        cases={
+            "no-newline": case(
+                "the node's last output on stdout does not end in a newline",
+                "End each message with a newline.",
+                "{output}",
+            ),
+            "closed": case(
+                "the node closed its stdout", "Keep stdout open for as long as the node runs."
+            ),
+            "silent": case(
+                "the node has printed nothing on stdout",
+                "Reply to init, and flush stdout after each message. Python: print(text, "
+                "flush=True); Go: writer.Flush(); Java: out.flush(); Ruby: $stdout.sync = true; "
+                "Perl: $| = 1; C: fflush(stdout).",
+            ),
+        },
+    ),
+    "stdin-unread": Template(
+        "Request to {node} timed out",
+        "the node is not reading its input",
+        quote="{lines}",
+        cases={
+            "waiting": case("", "A node must keep reading stdin while it waits for a reply."),
+            "starting": case("", "If it is still starting up, speed that up or run fewer nodes."),
+        },
+        extra=lambda fields: {
+            "lines": "\n".join(fields.fill(STDIN_LINE, **link) for link in fields.details["chain"])
+        },
+    ),
+    "stalled-handler": Template(
+        "Request to {node} timed out",
+        "the node sent nothing after it received a reply from {peer} at {received_at:seconds}",
+        "Reply with {type}_ok. If the handler is still waiting, make sure that the node keeps "
+        "processing its input meanwhile.",
+        "<Request: {messages[0]}\nReply from {peer}: {messages[2]}>",
+    ),
+    "node-unavailable": Template(
+        "Request to {node} timed out",
+        quote="<{messages[0]}>",
+        cases={
+            "down": case("the node was down"),
+            "undelivered": case("the request was still in flight"),
+            "killed": case("the node was killed at {stopped_at:seconds}, before it replied"),
+            "paused": case("the node was paused at {stopped_at:seconds}, before it replied"),
+        },
+    ),
+    # Performance
+    "challenge-goals": Template(
+        cases={
+            "met": Template("Met the goals of challenge {challenge}"),
+            "missed": Template(
+                "Missed the goals of challenge {challenge}",
+                quote="<{per_op[0]:,.1f} messages per operation (must be below {per_op[1]:,})\n>"
+                "<median latency {median[0]:,} ms (must be below {median[1]:,})\n>"
+                "<maximum latency {maximum[0]:,} ms (must be below {maximum[1]:,})>",
+            ),
+        }
+    ),
+    "missed-rate": Template(
+        "The clients could not sustain --rate {rate:,g}",
+        "they reached {reached:,.1f} operations per second<, and {timeouts:,} timed out>",
+    ),
+    "zero-rate": Template("The clients sent no requests, because --rate is 0"),
+}

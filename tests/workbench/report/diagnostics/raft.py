@@ -1,0 +1,147 @@
+"""Diagnostics for Raft's invariants. Sections and figures are those of the Raft paper."""
+
+from __future__ import annotations
+
+from workbench.model.finding import Code
+from workbench.report.diagnostics.template import Template, case
+
+PERSIST_HINT = "Write the term, the vote and the log to disk before replying (Figure 2)."
+TRUNCATE_HINT = (
+    "An append_entries may arrive late. Truncate the log only at an entry whose term conflicts "
+    "with the leader's."
+)
+RESTARTED = "<{restarted}, with a restart in between>"
+
+TEMPLATES: dict[Code, Template] = {
+    # Safety
+    "vote-once": Template(
+        "Double vote (Raft §5.2)",
+        "{node} voted for both {nodes[1]} and {nodes[2]} in term {term}",
+        "Grant at most one vote per term. A candidate's vote for itself counts.",
+        cases={
+            "two-leaders": Template(
+                "Election Safety violated (Raft §5.2)",
+                "{nodes[0]} and {nodes[1]} both acted as leader in term {term}",
+                "Grant at most one vote per term, and step down on seeing a higher term.",
+            )
+        },
+    ),
+    "vote-persisted": Template(
+        "Double vote after a restart (Raft §5.2)",
+        "{node} voted for {nodes[1]} in term {term}, restarted, and then voted for {nodes[2]}",
+        PERSIST_HINT,
+    ),
+    "majority-vote": Template(
+        "Leader without a majority (Raft §5.2)",
+        "{node} became leader of term {term} with votes from only {votes:and}, and none from "
+        "{others:and}",
+        "A candidate needs votes from more than half of the nodes, all in its current term.",
+    ),
+    "election-restriction": Template(
+        cases={
+            "leader-completeness": Template(
+                "Leader Completeness violated (Raft §5.4)",
+                "committed {entry:entry} is missing from the log of {node}, the leader of term "
+                "{term}",
+                "{nodes[1]} had reported it to {nodes[2]} as committed, but {node} has "
+                "{other_entry:entry} instead. Keep acknowledged entries, and vote only for a "
+                "candidate whose log is at least as up to date as your own.",
+            ),
+            "outdated-candidate": Template(
+                "Election restriction violated (Raft §5.4.1)",
+                "{node} had {entry:entry}, but voted for {nodes[1]}, whose log ended at "
+                "{candidate_entry:entry}" + RESTARTED,
+                "Vote only for a log that is at least as up to date as your own: compare the terms "
+                "of the last entries, then the lengths.<{restarted} " + PERSIST_HINT + ">",
+            ),
+            "log-shrank": Template(
+                "Log entries lost (Raft §5.3)",
+                "{node} had {entry:entry}, but later campaigned with a log that ended at "
+                "{candidate_entry:entry}" + RESTARTED,
+                "{hint}",
+            ),
+        },
+        extra=lambda fields: {
+            "hint": PERSIST_HINT if fields.details.get("restarted") else TRUNCATE_HINT
+        },
+    ),
+    "commit-before-reply": Template(
+        "Reply before commit (Raft §5.3)",
+        cases={
+            "minority": case(
+                "{node} reported success to {nodes[1]} when {entry:entry} was known to be only on "
+                "{holders:and}",
+                "An entry is committed once more than half of the nodes have acknowledged it.",
+            ),
+            "old-term": Template(
+                "Reply before commit (Raft §5.4.2)",
+                "{node} reported success to {nodes[1]} for {entry:entry}, which was on a majority "
+                "but could still be overwritten by a later leader",
+                "Count replicas only for entries of the current term. Committing one of those also "
+                "commits all earlier entries (Figure 8).",
+            ),
+        },
+    ),
+    "log-matching": Template(
+        "Log Matching violated (Raft §5.3)",
+        cases={
+            "changed-term": case(
+                "{node} sent {entry:entry}, and later gave its term as {term}",
+                "prev_log_term must be the term of the entry at prev_log_index.",
+            ),
+            "different-predecessors": case(
+                "{nodes[0]} and {nodes[1]} both have {entry:entry}, but the preceding entry has "
+                "term {term} on {nodes[0]} and term {other_term} on {nodes[1]}",
+                "Reject append_entries unless your entry at prev_log_index has prev_log_term.",
+            ),
+        },
+    ),
+    "no-truncation": Template(
+        "Acknowledged entry discarded (Raft §5.3)",
+        "{node} acknowledged {entry:entry}, but then rejected an append_entries that follows it"
+        "<{late}, after receiving one with fewer entries>",
+        TRUNCATE_HINT,
+    ),
+    "read-index": Template(
+        "Unsafe read (Raft §8)",
+        "{node} answered a read from {client}, but no message could have informed it of a write "
+        "that {nodes[1]} had already acknowledged",
+        "Before answering a read, confirm leadership with a majority, or put reads in the log.",
+    ),
+    # Progress
+    "no-backtracking": Template(
+        "Replication is stuck (Raft §5.3)",
+        "{node} made {attempts} attempts to send {nodes[1]} the entries after index {entry}, and "
+        "all were rejected",
+        "After a rejection, decrease next_index and retry with earlier entries.",
+    ),
+    "next-index-underflow": Template(
+        "next_index fell below the start of the log",
+        "{node} sent {nodes[1]} prev_log_index {index}, but the log starts at {start}",
+        "Several rejections may refer to the same entry. Derive next_index from the rejected "
+        "index instead of decrementing it for each rejection.",
+    ),
+    "missing-heartbeats": Template(
+        "Missing heartbeats (Raft §5.2)",
+        "{node}, the leader of term {term}, sent {nodes[1]} nothing for {silence:seconds} while "
+        "sending {sent:,} messages to other nodes, and {nodes[1]} then started an election",
+        "Keep sending heartbeats to every follower while replicating to another.",
+    ),
+    "no-election": Template(
+        "Long wait for an election",
+        "for {wait:seconds}, {node} neither replied to a leader nor requested votes, although it "
+        "received {received:,} messages",
+        "Only the leader's append_entries and granting a vote should reset the election timer "
+        "(Figure 2).",
+    ),
+    "raft-unchecked": Template(
+        "Raft's invariants were not checked, because the messages differ from the tutorial's",
+        cases={
+            "unknown-type": case("the tutorial has no {type} message"),
+            "missing-field": case("{type} lacks the field {field}"),
+            "extra-field": case("{type} has the extra field {field}"),
+            "field-type": case("the {field} field of {type} has a different type"),
+            "relayed": case("{type} names a node other than its sender"),
+        },
+    ),
+}
