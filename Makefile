@@ -1,8 +1,8 @@
-# Only `test`, `check` and `expected` need packages; the first call installs them into .venv.
+# Only `test`, `check` and `expected` need packages, which they install into .venv on first use.
 #
-#   ARGS='...'          more arguments for the command: make test ARGS='-k launcher -x'
-#   PYTHON=python3.12   the Python to use, 3.10 or newer
-#   SEEDS=10000         number of runs of make soak
+#   ARGS='...'          extra arguments for the command: make test ARGS='-k launcher -x'
+#   PYTHON=python3.12   the interpreter to use (3.10 or newer)
+#   SEEDS=10000         the number of seeds for make soak
 
 PYTHON = python3
 SEEDS = 1000
@@ -30,16 +30,16 @@ check: $(INSTALLED)  ## check formatting, lints and types
 expected: $(INSTALLED)  ## update the expected output of the seeded runs and the diagnostics
 	UPDATE_EXPECTED=1 .venv/bin/python -m pytest -n 3 -k test_expected_output
 
-why:  ## write a page for each rule of Raft, with a run that fails without it
+why:  ## generate pages that show what breaks without each of Raft's safety rules
 	PYTHONPATH=.:tests:tests/nodes $(PYTHON) -m tools.why.pages
 
-soak:  ## simulate many runs with faults, on all cores: make soak SEEDS=10000
+soak:  ## run many simulations with random faults, on all cores: make soak SEEDS=10000
 	PYTHONHASHSEED=0 PYTHONPATH=.:tests $(PYTHON) -m tools.soak --seeds $(SEEDS) $(ARGS)
 
 bench:  ## measure throughput, latency and CPU: make bench ARGS='--against HEAD~5'
 	PYTHONPATH=.:tests $(PYTHON) -m tools.bench $(ARGS)
 
-maelstrom:  ## install the real Maelstrom in .maelstrom/ (it needs java)
+maelstrom:  ## install the real Maelstrom in .maelstrom/ (requires Java)
 	mkdir -p .maelstrom
 	curl --fail --location --output .maelstrom/release $(RELEASE)
 	echo "$(SHA256)  .maelstrom/release" | sha256sum --check

@@ -1,4 +1,4 @@
-"""Map.apply: the tutorial's operations, and transactions. This file needs only pytest."""
+"""Tests for Map.apply: read, write, cas and transactions. This file needs only pytest."""
 
 from __future__ import annotations
 
@@ -33,24 +33,24 @@ def txn(*operations: list[Any]) -> Body:
 # Operations
 
 
-def test_a_read_gives_the_value_of_a_key() -> None:
+def test_a_read_returns_the_value_of_a_key() -> None:
     state = Map({1: 2, 3: None})
     assert state.apply(read(1)) == (state, {"type": "read_ok", "value": 2})
     assert state.apply(read(3)) == (state, {"type": "read_ok", "value": None})
     assert state.apply(read(4)) == (state, NOT_FOUND)
 
 
-def test_a_write_makes_a_new_map_and_leaves_the_old_one_as_it_was() -> None:
+def test_a_write_returns_a_new_map_and_leaves_the_old_one_unchanged() -> None:
     old = Map({1: 2})
-    new, done = old.apply(write(1, 5))
-    assert done == {"type": "write_ok"}
+    new, reply = old.apply(write(1, 5))
+    assert reply == {"type": "write_ok"}
     assert (dict(old.map), dict(new.map)) == ({1: 2}, {1: 5})
 
 
-def test_a_cas_writes_if_the_value_is_the_expected_one() -> None:
+def test_a_cas_writes_only_if_the_value_matches() -> None:
     old = Map({1: 2})
-    new, done = old.apply(cas(1, 2, 3))
-    assert done == {"type": "cas_ok"}
+    new, reply = old.apply(cas(1, 2, 3))
+    assert reply == {"type": "cas_ok"}
     assert (dict(old.map), dict(new.map)) == ({1: 2}, {1: 3})
     text = "expected 4, but had 2"
     assert old.apply(cas(1, 4, 3)) == (old, {"type": "error", "code": 22, "text": text})
@@ -65,9 +65,9 @@ def test_an_unknown_operation_is_error_10() -> None:
 # Transactions
 
 
-def test_a_transaction_reads_and_writes_in_its_order() -> None:
+def test_a_transaction_applies_its_operations_in_order() -> None:
     first = [5]
-    state, done = Map({1: "a", 2: first}).apply(
+    state, reply = Map({1: "a", 2: first}).apply(
         txn(
             ["r", 1, None],
             ["w", 1, "b"],
@@ -78,7 +78,7 @@ def test_a_transaction_reads_and_writes_in_its_order() -> None:
             ["r", 4, None],
         )
     )
-    assert done == {
+    assert reply == {
         "type": "txn_ok",
         "txn": [
             ["r", 1, "a"],
@@ -91,7 +91,7 @@ def test_a_transaction_reads_and_writes_in_its_order() -> None:
         ],
     }
     assert state.map == {1: "b", 2: [5, 6], 3: [7]}
-    assert first == [5]  # it may also be in an entry of the log
+    assert first == [5]  # not mutated, since a log entry may share the list
 
 
 def test_a_transaction_that_appends_to_a_non_list_changes_nothing() -> None:
@@ -118,7 +118,7 @@ def test_every_version_of_a_growing_map_keeps_its_contents() -> None:
         assert version.map == expected and len(version.map) == len(expected)
 
 
-def test_keys_with_the_same_hash_are_kept_apart() -> None:
+def test_keys_with_the_same_hash_remain_distinct() -> None:
     items = {number * (2**61 - 1): number for number in range(100)}
     assert Map(items).map == items
 

@@ -1,4 +1,4 @@
-"""node.py: first in this process, with a clock that the test moves; then as a process."""
+"""Tests for node.py: first in-process on a virtual clock, then as a real subprocess."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ ROOT = Path(__file__).resolve().parents[1]
 INIT = {"type": "init", "node_id": "n1", "node_ids": ["n1"]}
 
 
-def lone(*others: str, init: bool = True) -> tuple[World, InProcessNode]:
-    """Makes n1, which answers x with x_ok, and others that answer a ping."""
+def make_world(*others: str, init: bool = True) -> tuple[World, InProcessNode]:
+    """Creates n1 and any other nodes. All reply to ping with pong, and n1 to x with x_ok."""
     world = World()
     for node_id in ("n1", *others):
-        world.add(node_id, lambda node: node.on("ping", partial(answer, node, "pong")))
+        world.add(node_id, lambda node: node.on("ping", partial(reply_with, node, "pong")))
     node = world.nodes["n1"]
-    node.on("x", partial(answer, node, "x_ok"))
+    node.on("x", partial(reply_with, node, "x_ok"))
     if init:
         world.init()
     return world, node
 
 
-def answer(node: Node, type: str, msg: Message) -> None:
+def reply_with(node: Node, type: str, msg: Message) -> None:
     node.reply(msg, {"type": type})
 
 
@@ -74,7 +74,7 @@ CODES = {
 
 
 @pytest.mark.parametrize("name", CODES)
-def test_errors_have_the_codes_of_the_protocol(name: str) -> None:
+def test_errors_have_maelstroms_codes(name: str) -> None:
     error, code = getattr(RPCError, name)("why"), CODES[name]
     assert error.to_json() == {"type": "error", "code": code, "text": "why"}
     assert str(error) == f"error {code}: why"
@@ -83,8 +83,8 @@ def test_errors_have_the_codes_of_the_protocol(name: str) -> None:
 # Init
 
 
-def test_init_may_come_again_but_not_another_one() -> None:
-    world, _ = lone("n2")
+def test_init_may_be_repeated_but_not_changed() -> None:
+    world, _ = make_world("n2")
     init = INIT | {"node_ids": ["n1", "n2"]}
     world.request("n1", init)
     assert world.ready == ["n1", "n2", "n1"]
@@ -95,23 +95,23 @@ def test_init_may_come_again_but_not_another_one() -> None:
     "fields",
     [{"node_id": None}, {"node_ids": None}, {"node_ids": ["n2"]}, {"node_id": 1, "node_ids": [1]}],
 )
-def test_a_malformed_init_is_no_init(fields: Body) -> None:
-    world, node = lone(init=False)
+def test_a_malformed_init_leaves_the_node_uninitialized(fields: Body) -> None:
+    world, node = make_world(init=False)
     world.request("n1", INIT | fields)
     assert not world.ready and not node.node_id
     world.init()
 
 
 def test_messages_before_init_are_handled_after_it_in_order() -> None:
-    world, _ = lone(init=False)
-    asked = [world.request("n1", {"type": type}) for type in ("x", "ping")]
+    world, _ = make_world(init=False)
+    msg_ids = [world.request("n1", {"type": type}) for type in ("x", "ping")]
     assert not world.inbox
     world.init()
-    assert [world.answer(msg_id) for msg_id in asked] == [{"type": "x_ok"}, {"type": "pong"}]
+    assert [world.answer(msg_id) for msg_id in msg_ids] == [{"type": "x_ok"}, {"type": "pong"}]
 
 
-def test_init_handlers_run_until_they_succeed_and_before_init_ok_leaves() -> None:
-    world, node = lone(init=False)
+def test_init_handlers_are_retried_until_they_succeed_and_run_before_init_ok() -> None:
+    world, node = make_world(init=False)
     calls: list[object] = []
 
     def handler() -> None:
@@ -130,8 +130,8 @@ def test_init_handlers_run_until_they_succeed_and_before_init_ok_leaves() -> Non
 # Requests
 
 
-def test_a_request_that_cannot_be_served_is_refused() -> None:
-    world, node = lone()
+def test_a_request_that_cannot_be_served_gets_an_error_reply() -> None:
+    world, node = make_world()
     node.on("divide", lambda msg: 1 / 0)
     node.on("refuse", fail(RPCError.abort("no")))
     bodies: list[Body] = [{"type": "fly"}, {"type": ["x"]}, {}, {"type": "x", "msg_id": "7"}]
@@ -144,19 +144,19 @@ def test_a_request_that_cannot_be_served_is_refused() -> None:
 
 
 def test_a_message_without_msg_id_gets_no_reply() -> None:
-    world, node = lone()
+    world, node = make_world()
     node.read(line(type="x") + b"\n" + line(type="fly"))
     assert not world.inbox
 
 
 def test_an_error_without_a_reply_is_logged() -> None:
-    _, node = lone()
+    _, node = make_world()
     node.read(line(type="gosip"))
     assert node.log_lines == ["error 10: n1 has no handler for 'gosip'"]
 
 
-def test_a_wrong_handler_is_refused_and_told_what_to_do() -> None:
-    _, node = lone()
+def test_an_invalid_handler_gives_a_helpful_error() -> None:
+    _, node = make_world()
 
     async def sleep(msg: Message) -> None:
         pass
@@ -172,11 +172,11 @@ def test_a_wrong_handler_is_refused_and_told_what_to_do() -> None:
     assert node.log_lines[-1].endswith("returned a dict; send it with node.reply")
 
 
-# Lines
+# Parsing
 
 
-def test_a_line_that_is_no_message_is_logged_and_the_others_are_handled() -> None:
-    world, node = lone()
+def test_a_malformed_line_is_logged_and_does_not_affect_other_lines() -> None:
+    world, node = make_world()
     good, other = line(type="x", msg_id=7), line(type="x", msg_id=8)
     bad = {
         b"{": "Expecting",
@@ -189,13 +189,13 @@ def test_a_line_that_is_no_message_is_logged_and_the_others_are_handled() -> Non
     }
     for text, why in bad.items():
         node.log_lines.clear()
-        node.read(b"\n".join([text, good, b"", b'b"']))  # lines do not run together
+        node.read(b"\n".join([text, good, b"", b'b"']))  # each line is parsed on its own
         assert [msg["body"]["in_reply_to"] for msg in world.inbox] == [7], text
         assert node.log_lines[0].startswith("skipped a malformed message: ")
         assert why in node.log_lines[0] and repr(text) in node.log_lines[0]
         world.inbox.clear()
     halves = line(type="x", msg_id=8, text="a|b").split(b"|")
-    node.read(b"\n".join([*halves, good + b"," + good]))  # three lines, and three messages
+    node.read(b"\n".join([*halves, good + b"," + good]))  # three messages, but none on its own line
     assert not world.inbox
 
 
@@ -203,7 +203,7 @@ def test_a_line_that_is_no_message_is_logged_and_the_others_are_handled() -> Non
     "value", [b"1e999", b"-1e999", b"NaN", b"9" * 9999, b"[" * 100_000, b'"\xff"']
 )
 def test_a_request_that_cannot_be_parsed_is_logged_and_skipped(value: bytes) -> None:
-    world, node = lone()
+    world, node = make_world()
     node.read(b'{"src":"c1","dest":"n1","body":{"type":"x","msg_id":5,"value":%s}}' % value)
     assert not world.inbox and node.log_lines[-1].startswith("skipped a malformed message")
     assert world.call("n1", {"type": "x"}) == {"type": "x_ok"}
@@ -225,7 +225,7 @@ LINES = (MESSAGES | ANYTHING).map(json.dumps).map(str.encode) | st.binary(max_si
 
 @given(st.lists(LINES, max_size=20))
 @settings(max_examples=100, derandomize=True)
-def test_a_store_survives_whatever_arrives(lines: list[bytes]) -> None:
+def test_the_server_survives_arbitrary_input(lines: list[bytes]) -> None:
     world = World()
     world.run("n1", ROOT / "raft.py", "--unreplicated")
     world.init()
@@ -239,8 +239,8 @@ def test_a_store_survives_whatever_arrives(lines: list[bytes]) -> None:
 # Turns
 
 
-def test_what_a_turn_sends_leaves_at_its_end_after_the_drained_handlers() -> None:
-    world, node = lone()
+def test_messages_are_sent_at_the_end_of_the_turn_after_the_drained_handlers() -> None:
+    world, node = make_world()
     seen: list[int] = []
     node.on_drained(lambda: seen.append(len(world.inbox)))
     node.read(b"\n".join(line(type="x", msg_id=number) for number in range(3)))
@@ -249,8 +249,8 @@ def test_what_a_turn_sends_leaves_at_its_end_after_the_drained_handlers() -> Non
 
 
 @pytest.mark.parametrize("error", [ValueError("disk full"), SystemExit(0)])
-def test_a_drained_handler_that_fails_ends_the_node_and_nothing_leaves(error: Exception) -> None:
-    world, node = lone()
+def test_if_a_drained_handler_fails_the_node_exits_without_sending(error: Exception) -> None:
+    world, node = make_world()
     node.on_drained(fail(error))
     with pytest.raises(Ended):
         world.request("n1", {"type": "x"})
@@ -258,8 +258,8 @@ def test_a_drained_handler_that_fails_ends_the_node_and_nothing_leaves(error: Ex
 
 
 @pytest.mark.parametrize("error", [SystemExit(0), GeneratorExit()])
-def test_what_no_handler_may_raise_ends_the_node(error: BaseException) -> None:
-    world, node = lone()
+def test_a_base_exception_in_a_handler_or_timer_exits_the_node(error: BaseException) -> None:
+    world, node = make_world()
     node.on("fail", fail(error))
     node.after(1.0, fail(error))
     with pytest.raises(Ended):
@@ -268,9 +268,9 @@ def test_what_no_handler_may_raise_ends_the_node(error: BaseException) -> None:
         world.advance(2.0)
 
 
-def test_a_send_from_another_thread_waits_for_no_turn() -> None:
-    """The sender holds a lock that the turn wants: neither may stand still."""
-    world, node = lone()
+def test_a_send_from_another_thread_does_not_wait_for_the_turn() -> None:
+    """The turn is waiting for the sender, so a send that waited for the turn would deadlock."""
+    world, node = make_world()
     turn_waits, sent = threading.Event(), threading.Event()
 
     def sender() -> None:
@@ -281,22 +281,22 @@ def test_a_send_from_another_thread_waits_for_no_turn() -> None:
 
     def handler(msg: Message) -> None:
         turn_waits.set()
-        assert sent.wait(60), "the sender waits for the turn"
+        assert sent.wait(60), "send() blocked until the turn ended"
 
     node.on("wait", handler)
     thread = threading.Thread(target=sender)
     thread.start()
     world.request("n1", {"type": "wait"})
     thread.join()
-    world.advance(2.0)  # what was queued leaves with the next turn
+    world.advance(2.0)  # the next turn sends the queued message
     assert [msg["body"]["type"] for msg in world.inbox] == ["hello", "later"]
 
 
 # Timers
 
 
-def test_timers_run_in_order_of_time_then_of_making_and_not_before_init() -> None:
-    world, node = lone(init=False)
+def test_timers_run_after_init_in_order_of_deadline_then_creation() -> None:
+    world, node = make_world(init=False)
     runs: list[str] = []
     for seconds, name in ((2.0, "c"), (1.0, "a"), (1.0, "b")):
         node.after(seconds, partial(runs.append, name))
@@ -308,7 +308,7 @@ def test_timers_run_in_order_of_time_then_of_making_and_not_before_init() -> Non
 
 
 def test_a_timer_that_a_turn_starts_waits_for_the_next_turn() -> None:
-    _, node = lone()
+    _, node = make_world()
     runs: list[int] = []
 
     def again() -> None:
@@ -321,8 +321,8 @@ def test_a_timer_that_a_turn_starts_waits_for_the_next_turn() -> None:
     assert len(runs) == len(set(runs)) == 3
 
 
-def test_every_goes_on_after_a_failure_until_it_is_cancelled() -> None:
-    world, node = lone()
+def test_a_periodic_timer_survives_exceptions_until_it_is_cancelled() -> None:
+    world, node = make_world()
     times: list[float] = []
     timer = node.every(1.0, lambda: times.append(world.time) or 1 / 0)  # type: ignore[func-returns-value]
     world.advance(2.5)
@@ -331,16 +331,16 @@ def test_every_goes_on_after_a_failure_until_it_is_cancelled() -> None:
     assert times == [1.0, 2.0] and "ZeroDivisionError" in node.log_lines[-1]
 
 
-def test_a_timer_can_be_cancelled_by_another_one_in_its_turn() -> None:
-    world, node = lone()
+def test_a_timer_can_cancel_another_that_is_due_in_the_same_turn() -> None:
+    world, node = make_world()
     node.after(1.0, lambda: second.cancel())
     second = node.after(1.0, fail(SystemExit()))
     world.advance(2.0)
 
 
-def test_cancelled_timers_cost_no_turn() -> None:
-    world, node = lone()
-    node.after(9.0, lambda: None)  # it stays before them in the queue
+def test_cancelled_timers_do_not_trigger_a_turn() -> None:
+    world, node = make_world()
+    node.after(9.0, lambda: None)  # keeps the cancelled timers from the head of the queue
     world.advance(0)
     for _ in range(100):
         node.after(9.5, lambda: None).cancel()
@@ -350,17 +350,17 @@ def test_cancelled_timers_cost_no_turn() -> None:
     assert node.turns == turns + 2
 
 
-def test_a_delay_that_is_no_finite_number_is_refused() -> None:
+def test_a_non_finite_delay_is_rejected() -> None:
     for seconds in (float("nan"), float("inf"), float("-inf")):
         with pytest.raises(ValueError, match="cannot be due"):
-            lone()[1].every(seconds, lambda: None)
+            make_world()[1].every(seconds, lambda: None)
 
 
 # RPCs
 
 
-def test_an_rpc_calls_back_once_and_its_time_out_costs_nothing() -> None:
-    world, node = lone("n2")
+def test_an_rpc_calls_back_once_and_cancels_its_timeout() -> None:
+    world, node = make_world("n2")
     outcomes: list[object] = []
     node.rpc(
         "n2",
@@ -377,21 +377,21 @@ def test_an_rpc_calls_back_once_and_its_time_out_costs_nothing() -> None:
     assert outcomes == ["pong"]
 
 
-def test_an_rpc_without_a_reply_ends_with_on_timeout_once() -> None:
-    world, node = lone("n2")
+def test_an_rpc_without_a_reply_calls_on_timeout_once() -> None:
+    world, node = make_world("n2")
     world.lost = lambda message: True
-    ends: list[object] = []
-    node.rpc("n2", {"type": "ping"}, ends.append, 1.0, lambda: ends.append(world.time))
+    outcomes: list[object] = []
+    node.rpc("n2", {"type": "ping"}, outcomes.append, 1.0, lambda: outcomes.append(world.time))
     world.advance(0)
     for other in (True, 99, "1", [1], {"a": 1}, 1.5):  # true equals 1 in Python
         node.read(line("n2", in_reply_to=other))
     world.advance(10.0)
     node.read(line("n2", type="pong", in_reply_to=1))
-    assert ends == [1.0]
+    assert outcomes == [1.0]
 
 
-def test_an_rpc_calls_on_error_instead_with_an_error() -> None:
-    world, node = lone("n2")
+def test_an_error_reply_goes_to_on_error_if_given() -> None:
+    world, node = make_world("n2")
     replies: list[str] = []
     errors: list[int] = []
     node.rpc("n2", {"type": "pong"}, lambda msg: replies.append(msg["body"]["type"]))
@@ -405,21 +405,21 @@ def test_an_rpc_calls_on_error_instead_with_an_error() -> None:
     assert (replies, errors) == (["error"], [10])
 
 
-def test_an_rpc_takes_a_reply_only_from_the_node_that_it_asked_in_this_life() -> None:
-    world, old = lone("n2", "n3")
+def test_an_rpc_ignores_replies_from_other_nodes_or_to_an_earlier_incarnation() -> None:
+    world, old = make_world("n2", "n3")
     replies: list[tuple[str, int]] = []
 
     def callback(msg: Message) -> None:
         replies.append((msg["src"], msg["body"]["in_reply_to"]))
 
     def ask(node: InProcessNode) -> int:
-        """Asks n2, and returns the request's msg_id."""
+        """Sends n2 a request, and returns its msg_id."""
         node.rpc("n2", {"type": "ping"}, callback)
         world.advance(0.001, delivering=False)
         return int(world.mail.pop()["body"]["msg_id"])
 
     before = ask(old)
-    node = world.add("n1", lambda node: node)  # n1 is killed, and starts again
+    node = world.add("n1", lambda node: node)  # restart n1
     world.init("n1")
     now = ask(node)
     assert now != before
@@ -428,16 +428,16 @@ def test_an_rpc_takes_a_reply_only_from_the_node_that_it_asked_in_this_life() ->
     assert replies == [("n2", now)]
 
 
-def test_brpc_asks_all_others_and_a_callback_that_fails_ends_nothing() -> None:
-    world, node = lone("n2", "n3")
-    heard: list[str] = []
-    node.brpc({"type": "ping"}, lambda msg: heard.append(msg["src"]) or 1 / 0)  # type: ignore[func-returns-value]
+def test_brpc_reaches_all_peers_and_survives_a_failing_callback() -> None:
+    world, node = make_world("n2", "n3")
+    senders: list[str] = []
+    node.brpc({"type": "ping"}, lambda msg: senders.append(msg["src"]) or 1 / 0)  # type: ignore[func-returns-value]
     world.advance(1.0)
-    assert heard == ["n2", "n3"] and "ZeroDivisionError" in node.log_lines[-1]
+    assert senders == ["n2", "n3"] and "ZeroDivisionError" in node.log_lines[-1]
 
 
 def test_an_rpc_that_cannot_be_sent_leaves_nothing_behind() -> None:
-    world, node = lone("n2", init=False)
+    world, node = make_world("n2", init=False)
     with pytest.raises(RuntimeError, match="before init"):
         node.rpc("n2", {"type": "ping"}, fail(SystemExit()))
     world.init()
@@ -449,13 +449,13 @@ def test_an_rpc_that_cannot_be_sent_leaves_nothing_behind() -> None:
 # As a process
 
 
-class Peer:
-    """Talks to a node process as Maelstrom does."""
+class NodeProcess:
+    """A node in a subprocess, driven through stdin and stdout as Maelstrom would."""
 
     def __init__(self, program: str) -> None:
-        self.stderr = tempfile.TemporaryFile()  # noqa: SIM115 (a full pipe would stop the node)
+        self.stderr = tempfile.TemporaryFile()  # noqa: SIM115 (a full pipe would block the node)
         start = "import logging, os, signal, subprocess, sys\nfrom node import *\n"
-        start += "signal.alarm(60)\n"  # so a test that waits in vain fails, and does not hang
+        start += "signal.alarm(60)\n"  # turns a hang into a failure
         program = f"{start}{program}\nnode.main()"
         self.process = subprocess.Popen(
             [sys.executable, "-c", program],
@@ -478,7 +478,7 @@ class Peer:
         assert message.keys() == {"src", "dest", "body"}
         return message["body"]  # type: ignore[no-any-return]
 
-    def end(self) -> tuple[int, bytes, str]:
+    def close(self) -> tuple[int, bytes, str]:
         """Closes stdin. Returns the exit status, the rest of stdout, and stderr."""
         out, _ = self.process.communicate()
         self.stderr.seek(0)
@@ -486,29 +486,29 @@ class Peer:
 
 
 @contextmanager
-def running(program: str) -> Iterator[Peer]:
-    """Runs n1 of two nodes, and kills it after the block."""
-    peer = Peer(f"node = Node()\n{program}")
+def running(program: str) -> Iterator[NodeProcess]:
+    """Starts and initializes n1 of a two-node cluster, and kills it when the block exits."""
+    child = NodeProcess(f"node = Node()\n{program}")
     try:
-        peer.send(line(**INIT | {"node_ids": ["n1", "n2"]}, msg_id=1))
-        assert peer.body() == {"type": "init_ok", "in_reply_to": 1}
-        yield peer
+        child.send(line(**INIT | {"node_ids": ["n1", "n2"]}, msg_id=1))
+        assert child.body() == {"type": "init_ok", "in_reply_to": 1}
+        yield child
     finally:
-        peer.process.kill()
-        peer.process.communicate()
+        child.process.kill()
+        child.process.communicate()
 
 
-def test_stdout_is_for_messages_alone_from_main_on() -> None:
-    peer = Peer(
+def test_once_main_runs_only_messages_reach_stdout() -> None:
+    child = NodeProcess(
         'node = Node()\nprint("early")\nlogging.basicConfig(stream=sys.stdout)\n'
         'node.on("x", lambda msg: (print("hello"), logging.warning("logged"), '
         'subprocess.run(["echo", "child"]), node.reply(msg, {})))'
     )
-    assert peer.process.stdout and peer.process.stdout.readline() == b"early\n"
-    peer.send(line(**INIT, msg_id=1), line(type="x", msg_id=2))
-    assert [peer.body()["in_reply_to"] for _ in range(2)] == [1, 2]
-    assert b"hello" in os.pread(peer.stderr.fileno(), 1000, 0)  # at once, not when the node ends
-    status, out, stderr = peer.end()
+    assert child.process.stdout and child.process.stdout.readline() == b"early\n"
+    child.send(line(**INIT, msg_id=1), line(type="x", msg_id=2))
+    assert [child.body()["in_reply_to"] for _ in range(2)] == [1, 2]
+    assert b"hello" in os.pread(child.stderr.fileno(), 1000, 0)  # not buffered until exit
+    status, out, stderr = child.close()
     assert (status, out, sorted(stderr.split())) == (
         0,
         b"",
@@ -516,27 +516,29 @@ def test_stdout_is_for_messages_alone_from_main_on() -> None:
     )
 
 
-def test_a_burst_leaves_in_one_write_and_the_last_line_may_lack_its_end() -> None:
+def test_a_burst_is_sent_in_one_write_and_the_final_newline_is_optional() -> None:
     count = (
         "writes = []\nwrite = os.write\nos.write = lambda *it: (writes.append(1), write(*it))[1]"
     )
     with running(
         f"{count}\nnode.on('x', lambda msg: node.reply(msg, {{'n': len(writes)}}))"
-    ) as peer:
-        peer.send(*[line(type="x", msg_id=number) for number in range(100)])
-        assert [peer.body() for _ in range(100)] == [{"n": 1, "in_reply_to": n} for n in range(100)]
-        long = line(type="x", msg_id=7, text="x" * 1_000_000)  # it comes in many parts
-        peer.send(long, line(type="x", msg_id=8), end=b"")
-        status, out, stderr = peer.end()
+    ) as child:
+        child.send(*[line(type="x", msg_id=number) for number in range(100)])
+        assert [child.body() for _ in range(100)] == [
+            {"n": 1, "in_reply_to": n} for n in range(100)
+        ]
+        long = line(type="x", msg_id=7, text="x" * 1_000_000)  # takes many reads
+        child.send(long, line(type="x", msg_id=8), end=b"")
+        status, out, stderr = child.close()
         assert (status, out.count(b"\n"), stderr) == (0, 2, "")
 
 
-def test_a_new_timer_wakes_a_node_that_waits() -> None:
+def test_a_new_timer_wakes_an_idle_node() -> None:
     later = "lambda msg: [node.after(0, lambda: node.reply(msg, {}))]"
-    with running(f"node.every(1000, list)\nnode.on('x', {later})") as peer:
-        for number in range(20):  # the node may not wait yet the first times
-            peer.send(line(type="x", msg_id=number))
-            assert peer.body() == {"in_reply_to": number}
+    with running(f"node.every(1000, list)\nnode.on('x', {later})") as child:
+        for number in range(20):  # at first, the timer thread may not be asleep yet
+            child.send(line(type="x", msg_id=number))
+            assert child.body() == {"in_reply_to": number}
 
 
 @pytest.mark.parametrize(
@@ -548,35 +550,35 @@ def test_a_new_timer_wakes_a_node_that_waits() -> None:
         "node.on('x', lambda msg: sys.exit(0), blocking=True)",
     ],
 )
-def test_a_node_that_cannot_go_on_ends_with_a_line_that_says_why(failure: str) -> None:
-    with running(f"failing = []\n{failure}") as peer:
-        peer.send(line(type="x", msg_id=2))
-        assert peer.process.stdout and peer.process.stdout.read() == b""
-        status, _, stderr = peer.end()
+def test_a_fatal_error_is_logged_before_the_node_exits(failure: str) -> None:
+    with running(f"failing = []\n{failure}") as child:
+        child.send(line(type="x", msg_id=2))
+        assert child.process.stdout and child.process.stdout.read() == b""
+        status, _, stderr = child.close()
         assert status == 1 and stderr.endswith("\nexiting; this turn sent nothing\n")
         assert "ZeroDivisionError" in stderr or "SystemExit" in stderr
 
 
-def test_sync_rpc_waits_in_blocking_handlers_several_at_once() -> None:
+def test_blocking_handlers_can_call_sync_rpc_concurrently() -> None:
     ask = "lambda msg: node.reply(msg, node.sync_rpc('n2', {'type': 'ask'}, msg['body']['for']))"
-    with running(f"ask = {ask}\nnode.on('x', ask, blocking=True)\nnode.on('hang', ask)") as peer:
-        peer.send(*[line(**{"type": "x", "msg_id": number, "for": 60}) for number in (10, 11)])
-        first, second = peer.body()["msg_id"], peer.body()["msg_id"]
-        peer.send(
+    with running(f"ask = {ask}\nnode.on('x', ask, blocking=True)\nnode.on('hang', ask)") as child:
+        child.send(*[line(**{"type": "x", "msg_id": number, "for": 60}) for number in (10, 11)])
+        first, second = child.body()["msg_id"], child.body()["msg_id"]
+        child.send(
             line("n2", type="yes", in_reply_to=first),
             line("n2", type="error", code=22, text="no", in_reply_to=second),
         )
-        answers = [peer.body(), peer.body()]
-        assert {body["in_reply_to"] for body in answers} == {10, 11}
-        assert sorted(body["type"] for body in answers) == ["error", "yes"]
-        peer.send(line(**{"type": "x", "msg_id": 12, "for": 0.01}))
-        assert peer.body()["type"] == "ask"
-        assert peer.body()["code"] == 0
-        peer.send(line(**{"type": "hang", "msg_id": 13, "for": 60}))
-        assert "use @node.on(..., blocking=True)" in peer.body()["text"]
+        replies = [child.body(), child.body()]
+        assert {body["in_reply_to"] for body in replies} == {10, 11}
+        assert sorted(body["type"] for body in replies) == ["error", "yes"]
+        child.send(line(**{"type": "x", "msg_id": 12, "for": 0.01}))
+        assert child.body()["type"] == "ask"
+        assert child.body()["code"] == 0
+        child.send(line(**{"type": "hang", "msg_id": 13, "for": 60}))
+        assert "use @node.on(..., blocking=True)" in child.body()["text"]
 
 
-def test_output_is_written_in_pieces_and_may_have_no_reader(
+def test_output_tolerates_partial_writes_and_a_closed_pipe(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node, write = Node(), os.write
@@ -592,6 +594,6 @@ def test_output_is_written_in_pieces_and_may_have_no_reader(
 def test_a_node_leaves_the_garbage_collector_alone() -> None:
     state = "[gc.get_threshold(), gc.get_freeze_count()]"
     handler = f"lambda msg: node.reply(msg, {{'same': before == {state}}})"
-    with running(f"import gc\nbefore = {state}\nnode.on('x', {handler})") as peer:
-        peer.send(line(type="x", msg_id=2))
-        assert peer.body()["same"]
+    with running(f"import gc\nbefore = {state}\nnode.on('x', {handler})") as child:
+        child.send(line(type="x", msg_id=2))
+        assert child.body()["same"]

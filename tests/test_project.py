@@ -28,27 +28,27 @@ from workbench.cli.flags import extension_flags
 # The READMEs
 
 FRONT_PAGE = (ROOT / "README.md").read_text()
-README = (ROOT / "tests" / "workbench" / "README.md").read_text()
+MANUAL = (ROOT / "tests" / "workbench" / "README.md").read_text()
 NODES = (ROOT / "tests" / "nodes" / "README.md").read_text()
 COMMAND = r"^    \./maelstrom (test|check) (.*)$"
 FILE = r"[Ss]ave (?:this|it) as `([^`]+)`.*\n\n```\w+\n([^`]*)```"
-LINE = r"^\| [^|]* \| `((?:node|raise|body|print)\b[^`]*)` \|"  # of the table of what a node does
-AT_ONCE = 8  # commands; most of their time is spent waiting
-INVALID = ("--unreplicated", "no-retry")  # words of the commands that find a fault
+API_EXAMPLE = r"^\| [^|]* \| `((?:node|raise|body|print)\b[^`]*)` \|"
+PARALLEL_COMMANDS = 8  # they spend most of their time waiting
+BUG_FLAGS = ("--unreplicated", "no-retry")  # a command with one of these is expected to fail
 
 
 def run(folder: Path, command: str) -> tuple[int, str]:
-    """Runs a command, `test ...` or `check ...`. Returns its exit status and its output."""
-    words, dashes, more = command.partition(" -- ")
-    if words.startswith("test") and "--help" not in words and "no-retry" not in more:
-        words += " --time-limit 2"  # of two equal options the last counts
-    if "no-retry" in more or "--node-count 25" in words:  # so many starts would delay the others
-        words += " --simulate --seed 1"
-    if "lin-kv" in words and words.startswith("test"):
-        words += " --rate 100"  # else perhaps no cas is ok in this time
-        if "--nemesis" in words:  # nor during a fault
-            words += " --time-limit 20 --simulate --seed 1"
-    argv = [sys.executable, "maelstrom", *shlex.split(words + dashes + more)]
+    """Runs a README command, shortened to save time. Returns its exit status and output."""
+    args, dashes, node_args = command.partition(" -- ")
+    if args.startswith("test") and "--help" not in args and "no-retry" not in node_args:
+        args += " --time-limit 2"  # the last occurrence of a flag wins
+    if "no-retry" in node_args or "--node-count 25" in args:  # too slow with real processes
+        args += " --simulate --seed 1"
+    if "lin-kv" in args and args.startswith("test"):
+        args += " --rate 100"  # so that some cas succeeds in the short run
+        if "--nemesis" in args:  # faults need a longer run for that
+            args += " --time-limit 20 --simulate --seed 1"
+    argv = [sys.executable, "maelstrom", *shlex.split(args + dashes + node_args)]
     done = subprocess.run(
         argv,
         cwd=folder,
@@ -60,23 +60,23 @@ def run(folder: Path, command: str) -> tuple[int, str]:
     return done.returncode, done.stdout
 
 
-def test_each_command_does_what_readme_says(tmp_path: Path) -> None:
+def test_the_commands_in_the_readmes_work(tmp_path: Path) -> None:
     folder = tmp_path / "clone"
     shutil.copytree(ROOT / "tests", folder / "tests", ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("maelstrom", "node.py", "raft.py"):
         shutil.copy(ROOT / name, folder)
     solution = "#!/usr/bin/env python3\nfrom raft import Server\nServer().node.main()\n"
-    for name, text in [("kv.py", solution), *re.findall(FILE, README)]:
+    for name, text in [("kv.py", solution), *re.findall(FILE, MANUAL)]:
         runnable(folder / name, text)
-    pages = re.sub(r" \\\n +", " ", FRONT_PAGE + README + NODES)
+    pages = re.sub(r" \\\n +", " ", FRONT_PAGE + MANUAL + NODES)
     commands = [" ".join(match) for match in re.findall(COMMAND, pages, re.MULTILINE)]
-    tests = [command for command in commands if "--bin echo/node" not in command]  # that is in Go
+    tests = [command for command in commands if "--bin echo/node" not in command]  # see the Go test
     assert len(tests) >= 17
-    with ThreadPoolExecutor(AT_ONCE) as pool:
+    with ThreadPoolExecutor(PARALLEL_COMMANDS) as pool:
         for command, (status, out) in zip(
             tests, pool.map(lambda command: run(folder, command), tests), strict=True
         ):
-            assert status == any(word in command for word in INVALID), f"{command}\n{out[-3000:]}"
+            assert status == any(flag in command for flag in BUG_FLAGS), f"{command}\n{out[-3000:]}"
     assert run(folder, "check store/latest")[0] != 255
 
 
@@ -86,68 +86,68 @@ def test_the_front_page_quotes_map_apply() -> None:
     assert all(line.strip() in source for line in quote.splitlines())  # in the same order
 
 
-def test_the_example_in_go_does_what_readme_says(tmp_path: Path) -> None:
+def test_the_go_example_works(tmp_path: Path) -> None:
     if not shutil.which("go"):
-        pytest.skip("there is no go")
-    (text,) = re.findall(r"```go\n([^`]*)```", README)
-    (build,) = re.findall(r"^    \(cd echo && (.*)\)$", README, re.MULTILINE)
+        pytest.skip("go is not installed")
+    (text,) = re.findall(r"```go\n([^`]*)```", MANUAL)
+    (build,) = re.findall(r"^    \(cd echo && (.*)\)$", MANUAL, re.MULTILINE)
     (tmp_path / "main.go").write_text(text)
     if subprocess.run(build, shell=True, cwd=tmp_path, capture_output=True).returncode:
-        pytest.skip("go cannot get the library")
-    words = f"test -w echo --bin {tmp_path / 'node'} --node-count 1 --time-limit 0.1"
-    status, out, _ = maelstrom(tmp_path, *words.split(), "--operations", '[0 0 :echo "a"]')
+        pytest.skip("cannot download Maelstrom's Go library")
+    args = f"test -w echo --bin {tmp_path / 'node'} --node-count 1 --time-limit 0.1"
+    status, out, _ = maelstrom(tmp_path, *args.split(), "--operations", '[0 0 :echo "a"]')
     assert status == 0, out
 
 
-def test_the_example_in_javascript_is_a_node(tmp_path: Path) -> None:
-    words = f"test -w echo --bin {ROOT}/tests/nodes/echo.js --node-count 1 --time-limit 0.1"
-    status, out, _ = maelstrom(tmp_path, *words.split(), "--operations", '[0 0 :echo "a"]')
+def test_the_javascript_example_works(tmp_path: Path) -> None:
+    args = f"test -w echo --bin {ROOT}/tests/nodes/echo.js --node-count 1 --time-limit 0.1"
+    status, out, _ = maelstrom(tmp_path, *args.split(), "--operations", '[0 0 :echo "a"]')
     assert status == 0, out
 
 
-def test_each_line_of_code_does_what_readme_says(tmp_path: Path) -> None:
-    """n1 runs all lines and n2 hears them: n1 asks itself where a line asks "n1"."""
-    lines = re.findall(LINE, NODES.partition("## The Raft")[0], re.MULTILINE)
+def test_the_examples_in_the_api_reference_work(tmp_path: Path) -> None:
+    """n1 runs every example, so those addressed to "n1" loop back. n2 counts the broadcasts."""
+    lines = re.findall(API_EXAMPLE, NODES.partition("## The Raft")[0], re.MULTILINE)
     assert len(lines) == 8
     body = "".join(f"    {line}\n" for line in sorted(lines, key=lambda line: "raise" in line))
     (tmp_path / "all.py").write_text(f"""
 from node import Node, RPCError
-node, heard = Node(), []
+node, received = Node(), []
 @node.on("all", blocking=True)
 def all(msg):
 {body}
 @node.on("read", blocking=True)
 def read(msg):
     node.reply(msg, {{"type": "read_ok", "value": 7}})
-node.on("gossip", heard.append)
-node.on("hello", heard.append)
+node.on("gossip", received.append)
+node.on("hello", received.append)
 @node.on("count")
 def count(msg):
-    node.reply(msg, {{"type": "count_ok", "heard": len(heard)}})
+    node.reply(msg, {{"type": "count_ok", "received": len(received)}})
 node.main()
 """)
     world = World()
     for node_id in ("n1", "n2"):
         world.run(node_id, tmp_path / "all.py")
     world.init()
-    asked = world.request("n1", {"type": "all"})
+    msg_id = world.request("n1", {"type": "all"})
     world.advance(0.9)
-    assert world.answer(asked) == {"type": "read_ok", "value": 7}
-    assert world.call("n2", {"type": "count"})["heard"] == 2  # a gossip and a hello
+    assert world.answer(msg_id) == {"type": "read_ok", "value": 7}
+    assert world.call("n2", {"type": "count"})["received"] == 2  # a gossip and a hello
 
 
 # The Makefile
 
 
-def make(folder: Path, *words: str) -> str:
-    """Runs make in a copy of the project, by links, without a .venv. Returns its stdout."""
+def make(folder: Path, *args: str) -> str:
+    """Runs make in a symlinked copy of the project that has no .venv. Returns its stdout."""
     for name in ("Makefile", "maelstrom", "raft.py", "node.py", "tests"):
         if not (folder / name).exists():
             (folder / name).symlink_to(ROOT / name)
-    # Without the variables of a make that runs these tests.
-    inherited = {name: word for name, word in os.environ.items() if "MAKE" not in name}
+    # Drop MAKEFLAGS and the like, in case the tests themselves run under make.
+    inherited = {name: value for name, value in os.environ.items() if "MAKE" not in name}
     environment = {**inherited, "MAELSTROM": "workbench"}
-    command = ["make", *words]
+    command = ["make", *args]
     return subprocess.run(
         command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, check=True
     ).stdout
@@ -159,39 +159,39 @@ def test_make_lists_its_targets(tmp_path: Path) -> None:
     assert targets == expected.split()
 
 
-def test_a_run_needs_no_packages(tmp_path: Path) -> None:
+def test_make_run_needs_no_packages(tmp_path: Path) -> None:
     out = make(tmp_path, "run", "ARGS=--simulate")
     assert out.startswith("./maelstrom test -w lin-kv") and "Everything looks good!" in out
     assert not (tmp_path / ".venv").exists()
 
 
-def test_a_soak_needs_no_packages(tmp_path: Path) -> None:
+def test_make_soak_needs_no_packages(tmp_path: Path) -> None:
     assert "No seed failed." in make(tmp_path, "soak", "SEEDS=1", "ARGS=--workers 1 --first 7")
     assert not (tmp_path / ".venv").exists()
 
 
-@pytest.mark.skipif(not shutil.which("curl"), reason="there is no curl")
-def test_make_maelstrom_unpacks_the_release_if_its_checksum_is_right(tmp_path: Path) -> None:
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+def test_make_maelstrom_unpacks_the_release_only_if_the_checksum_matches(tmp_path: Path) -> None:
     release, program = tmp_path / "release", tmp_path / "maelstrom.sh"
     program.touch()
     with tarfile.open(release, "w:bz2") as archive:
         archive.add(program, "maelstrom/maelstrom")
-    words = ["maelstrom", f"RELEASE={release.as_uri()}"]
+    args = ["maelstrom", f"RELEASE={release.as_uri()}"]
     with pytest.raises(subprocess.CalledProcessError):
-        make(tmp_path, *words)
+        make(tmp_path, *args)
     installed = tmp_path / ".maelstrom" / "maelstrom" / "maelstrom"
     assert not installed.exists()
-    make(tmp_path, *words, f"SHA256={hashlib.sha256(release.read_bytes()).hexdigest()}")
+    make(tmp_path, *args, f"SHA256={hashlib.sha256(release.read_bytes()).hexdigest()}")
     assert installed.exists()
 
 
 # The launcher
 
-REAL = '#!/bin/sh\necho {} "$@"\nexit 2\n'  # a stand-in, which prints its name and arguments
+FAKE_PROGRAM = '#!/bin/sh\necho {} "$@"\nexit 2\n'  # prints its name and arguments
 
 
 class Clone:
-    """A clone of this project. Nothing but its folder `bin` is on the PATH."""
+    """A clone of this project. Commands run with only `bin` on the PATH."""
 
     def __init__(self, folder: Path) -> None:
         self.bin, self.home = folder / "bin", folder / "clone"
@@ -203,19 +203,19 @@ class Clone:
         shutil.copy(ROOT / "node.py", self.home)
 
     def put(self, path: Path, name: str) -> Path:
-        """Puts a real Maelstrom there."""
+        """Installs a fake program at this path, such as `maelstrom` or `java`."""
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(REAL.format(name))
+        path.write_text(FAKE_PROGRAM.format(name))
         path.chmod(0o755)
         return path
 
-    def run(self, *words: str, **environment: str) -> tuple[int, str, str]:
+    def run(self, *args: str, **environment: str) -> tuple[int, str, str]:
         """Runs the launcher. Returns its exit status, stdout and stderr."""
-        return self.python(self.home / "maelstrom", *words, **environment)
+        return self.python(self.home / "maelstrom", *args, **environment)
 
-    def python(self, *words: str | Path, **environment: str) -> tuple[int, str, str]:
+    def python(self, *args: str | Path, **environment: str) -> tuple[int, str, str]:
         done = subprocess.run(
-            [sys.executable, *words],
+            [sys.executable, *args],
             env={"PATH": str(self.bin)} | environment,
             capture_output=True,
             text=True,
@@ -228,7 +228,7 @@ def clone(tmp_path: Path) -> Clone:
     return Clone(tmp_path)
 
 
-def test_a_clone_of_git_for_windows_has_the_line_ends_of_linux(tmp_path: Path) -> None:
+def test_a_checkout_with_autocrlf_keeps_unix_line_endings(tmp_path: Path) -> None:
     for name in (".gitattributes", "maelstrom"):
         shutil.copy(ROOT / name, tmp_path)
     git = ["git", "-c", "core.autocrlf=true", "-C", str(tmp_path)]
@@ -239,72 +239,74 @@ def test_a_clone_of_git_for_windows_has_the_line_ends_of_linux(tmp_path: Path) -
     assert b"\r" not in (tmp_path / "maelstrom").read_bytes()
 
 
-def test_the_first_real_maelstrom_runs_with_all_words(clone: Clone) -> None:
-    """In this order: $MAELSTROM, the PATH, .maelstrom/. Its exit status is the launcher's."""
+def test_the_first_real_maelstrom_found_gets_all_arguments(clone: Clone) -> None:
+    """The order is $MAELSTROM, the PATH, then .maelstrom/. The exit status is passed through."""
     named = clone.put(clone.home / "elsewhere" / "m", "named")
     on_path = clone.put(clone.bin / "maelstrom", "on the PATH")
     clone.put(clone.installed, "installed")
     clone.put(clone.bin / "java", "java")
-    words = ["test", "--bin", "my node", "--", "--seed", "*"]
-    rest = " ".join(words) + "\n"
-    assert clone.run(*words, MAELSTROM=str(named))[:2] == (2, f"named {rest}")
-    status, out, stderr = clone.run(*words)
+    args = ["test", "--bin", "my node", "--", "--seed", "*"]
+    rest = " ".join(args) + "\n"
+    assert clone.run(*args, MAELSTROM=str(named))[:2] == (2, f"named {rest}")
+    status, out, stderr = clone.run(*args)
     assert (status, out) == (2, f"on the PATH {rest}")
     assert stderr == (
         f"maelstrom: running the real Maelstrom, {on_path} "
         "(to run the workbench instead: MAELSTROM=workbench)\n"
     )
     on_path.unlink()
-    assert clone.run(*words)[:2] == (2, f"installed {rest}")
+    assert clone.run(*args)[:2] == (2, f"installed {rest}")
 
 
 def test_the_workbench_runs_where_the_real_one_cannot(clone: Clone) -> None:
-    def why(*words: str, **environment: str) -> str:
-        status, out, stderr = clone.run("test", *words, "--help", **environment)
+    def reason(*args: str, **environment: str) -> str:
+        status, out, stderr = clone.run("test", *args, "--help", **environment)
         assert (status, out[:26]) == (0, "usage: maelstrom test -w W")
         return stderr.removeprefix("maelstrom: running the workbench because ")
 
-    assert why() == ""  # there is no choice
+    assert reason() == ""  # the real Maelstrom is not installed
     clone.put(clone.installed, "installed")
-    assert why() == f"{clone.installed} needs java, which is not on the PATH\n"
+    assert reason() == f"{clone.installed} needs java, which is not on the PATH\n"
     real = clone.put(clone.bin / "maelstrom", "real")
-    assert why(MAELSTROM="workbench") == "of $MAELSTROM\n"
+    assert reason(MAELSTROM="workbench") == "$MAELSTROM is set\n"
     for option in ("--seed=1", "-v", "--simulate", "--nemesis partition,kill"):
-        expected = f"the real one has no {option} (to run it anyway: MAELSTROM={real})\n"
-        assert why(*option.split()) == expected
+        expected = (
+            f"the real Maelstrom does not support {option} (to run it anyway: MAELSTROM={real})\n"
+        )
+        assert reason(*option.split()) == expected
 
 
 def test_the_real_maelstrom_gets_the_concurrency_that_lin_kv_needs(clone: Clone) -> None:
     clone.put(clone.bin / "maelstrom", "real")
     assert clone.run("test", "-w", "lin-kv")[1] == "real test --concurrency 2n -w lin-kv\n"
-    words = "test -w lin-kv --concurrency 4n --nemesis partition"
-    assert clone.run(*words.split())[1] == f"real {words}\n"
+    args = "test -w lin-kv --concurrency 4n --nemesis partition"
+    assert clone.run(*args.split())[1] == f"real {args}\n"
 
 
-def test_check_always_belongs_to_the_workbench(clone: Clone) -> None:
+def test_check_always_runs_the_workbench(clone: Clone) -> None:
     real = clone.put(clone.bin / "maelstrom", "real")
     status, out, stderr = clone.run("check", "nowhere", MAELSTROM=str(real))
     assert (status, stderr) == (2, "") and out.startswith("nowhere\tunknown\t")
 
 
-def test_the_options_of_the_workbench_alone_are_those_marked_in_its_help() -> None:
+def test_extension_flags_exclude_maelstroms_own() -> None:
     assert {"--seed", "--simulate", "--strict", "-v", "--verbose"} <= extension_flags()
     assert extension_flags().isdisjoint(["--rate", "--nemesis", "--log-stderr", "-w", "-h"])
 
 
-def test_a_launcher_is_no_real_maelstrom(clone: Clone) -> None:
-    """Neither on the PATH nor in $MAELSTROM, where many scripts keep the path of theirs."""
+def test_a_launcher_is_not_mistaken_for_the_real_maelstrom(clone: Clone) -> None:
+    """Many scripts set $MAELSTROM to the path of their Maelstrom, which may be this launcher."""
     (clone.bin / "maelstrom").symlink_to(clone.home / "maelstrom")
     for name in ("", "maelstrom", str(clone.home / "maelstrom"), str(clone.home)):
         assert "running" not in clone.run("test", MAELSTROM=name)[2]
 
 
-def test_the_folder_of_the_real_maelstrom_is_enough(clone: Clone) -> None:
+def test_the_maelstrom_variable_may_name_a_directory(clone: Clone) -> None:
     real = clone.put(clone.home / "elsewhere" / "maelstrom", "real")
     assert clone.run("test", MAELSTROM=str(real.parent))[:2] == (2, "real test\n")
 
 
-def test_a_maelstrom_that_cannot_run_is_named(clone: Clone) -> None:
+def test_a_maelstrom_that_cannot_be_executed_is_reported(clone: Clone) -> None:
     status, _, stderr = clone.run("test", MAELSTROM="/nowhere")
     assert (status, stderr.splitlines()[1]) == (
         255,
@@ -314,15 +316,15 @@ def test_a_maelstrom_that_cannot_run_is_named(clone: Clone) -> None:
 
 def test_usage(clone: Clone) -> None:
     assert clone.run("-h")[1].startswith("usage: ./maelstrom COMMAND ARGS\n")
-    wrong = "maelstrom: there is no command tset; see ./maelstrom --help\n"
-    assert clone.run("tset") == (255, "", wrong)
+    error = "maelstrom: unknown command tset; see ./maelstrom --help\n"
+    assert clone.run("tset") == (255, "", error)
 
 
-def test_an_old_python_gets_one_line(clone: Clone) -> None:
+def test_an_old_python_gets_a_one_line_error(clone: Clone) -> None:
     ast.parse((ROOT / "maelstrom").read_text(), feature_version=(3, 6))
     pretend = "import runpy, sys; sys.version_info = (3, 9); runpy.run_path(sys.argv[1], {}, '%s')"
     status, _, stderr = clone.python("-c", pretend % "__main__", clone.home / "maelstrom")
-    assert status == 255 and stderr.startswith("maelstrom: Python 3.10 or newer is needed; ")
+    assert status == 255 and stderr.startswith("maelstrom: Python 3.10 or newer is required; ")
     assert stderr.count("\n") == 1
 
 
@@ -331,12 +333,12 @@ def test_ctrl_c_while_the_workbench_starts_prints_nothing(clone: Clone, module: 
     program = f"""
 import builtins, runpy, signal, sys
 real = builtins.__import__
-def importing(name, *words, **more):
+def importing(name, *args, **kwargs):
     if name == {module!r} and sys._getframe(1).f_code.co_filename.endswith("maelstrom"):
         signal.raise_signal(signal.SIGINT)
-    return real(name, *words, **more)
+    return real(name, *args, **kwargs)
 builtins.__import__ = importing
-signal.signal(signal.SIGINT, signal.default_int_handler)  # it may be ignored
+signal.signal(signal.SIGINT, signal.default_int_handler)  # the parent may have ignored SIGINT
 runpy.run_path({str(clone.home / "maelstrom")!r}, run_name="__main__")
 """
     assert clone.python("-c", program, "check", "nowhere") == (-signal.SIGINT, "", "")
@@ -359,7 +361,7 @@ LAYERS = [
 
 
 def test_imports_point_down_the_layers() -> None:
-    """There are no cycles either, `explain` does not import `run`, and no test imports another."""
+    """Also forbids cycles, imports of `run` from `explain`, and imports of test modules."""
     tests = ROOT / "tests"
     paths = {".".join(p.relative_to(tests).with_suffix("").parts): p for p in tests.rglob("*.py")}
     modules = {name.removesuffix(".__init__"): path for name, path in paths.items()}
@@ -376,7 +378,7 @@ def test_imports_point_down_the_layers() -> None:
 
 
 def imports_of(path: Path, modules: Container[str]) -> set[str]:
-    """Returns those of these modules that a file imports. Ruff forbids relative imports."""
+    """Returns which of `modules` a file imports. Assumes absolute imports, as ruff enforces."""
     names = set()
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.Import):

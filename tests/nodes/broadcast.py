@@ -1,24 +1,25 @@
 #!/usr/bin/env python3
-"""Spreads messages over a hub, in batches. It solves Fly.io's challenges 3a to 3e.
+"""Broadcasts messages in batches through a hub. Solves Fly.io's challenges 3a to 3e.
 
     ./maelstrom test -w broadcast --bin tests/nodes/broadcast.py --node-count 25 --time-limit 20 \
 --rate 100 --latency 100
 
-The first node is the hub. The others talk only to it, so a message reaches all nodes in two hops.
-Every 0.1 s a node sends its new messages to each neighbour, in one batch. If no acknowledgement
-comes, they join a later batch. The command above shows:
+The first node is the hub, and the others talk only to it, so a message reaches every node in two
+hops. Every 0.1 s, a node sends each neighbour one batch of new messages. Messages that are not
+acknowledged are resent in a later batch. The command above gives:
 
-- 5.7 messages between servers for an operation (wanted: less than 30 in 3d, less than 20 in 3e).
-  One message at a time would make it 24: 24 nodes and their acknowledgements, but half of the
-  operations are reads.
-- A median latency of 0.21 s, and 0.35 s at most (wanted: less than 0.4 s and 0.6 s in 3d, less than
-  1 s and 2 s in 3e). These are the `:stable-latencies` in results.edn.
+- 5.7 server messages per operation (the goal is under 30 in 3d, and under 20 in 3e). Without
+  batching it would be 24: each broadcast takes 24 messages and 24 acknowledgements, and half of
+  the operations are reads.
+- A median latency of 0.21 s and a maximum of 0.35 s (the goals are 0.4 s and 0.6 s in 3d, and 1 s
+  and 2 s in 3e). These are the `:stable-latencies` in results.edn.
 
-With `--nemesis partition` no message is lost. But while a partition cuts off the hub, the others
-learn nothing new: that is the price of a hub.
+No message is lost under `--nemesis partition`. The drawback of a hub is that nodes cut off from it
+learn nothing new until the partition heals.
 
-With the word `no-retry` a node sends each message only once, so a partition loses messages. With
-`no-gossip` it sends none.
+Bugs:
+    no-retry   sends each message only once, so a partition loses messages
+    no-gossip  never sends messages to other nodes
 """
 
 from __future__ import annotations
@@ -26,18 +27,18 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # node.py
+sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # to find node.py
 
 from node import Message, Node
 
-INTERVAL = 0.1  # seconds between two batches to a neighbour
-PATIENCE = 2.0  # seconds to wait for an acknowledgement; more than a round trip
+INTERVAL = 0.1  # seconds between batches
+ACK_TIMEOUT = 2.0  # seconds; must exceed a round trip
 
 
 def main() -> None:
-    """Runs the node, with the fault named on the command line."""
+    """Runs the node. A command-line argument enables a bug."""
     node = Node()
-    faults = sys.argv[1:]
+    bugs = sys.argv[1:]
     seen: set[int] = set()
     unsent: dict[str, set[int]] = {}  # messages for the next batch, by neighbour
 
@@ -48,7 +49,7 @@ def main() -> None:
 
     @node.on("topology")
     def topology(msg: Message) -> None:
-        node.reply(msg, {"type": "topology_ok"})  # a hub needs no suggestion
+        node.reply(msg, {"type": "topology_ok"})  # ignore the suggested topology
 
     @node.on("broadcast")
     def broadcast(msg: Message) -> None:
@@ -78,14 +79,14 @@ def main() -> None:
 
     def send(neighbour: str, batch: set[int]) -> None:
         def retry() -> None:
-            if "no-retry" not in faults:
+            if "no-retry" not in bugs:
                 unsent[neighbour] |= batch
 
         body = {"type": "gossip", "messages": [*batch]}
-        node.rpc(neighbour, body, lambda reply: None, PATIENCE, on_timeout=retry)
+        node.rpc(neighbour, body, lambda reply: None, ACK_TIMEOUT, on_timeout=retry)
 
     node.on_init(connect)
-    if "no-gossip" not in faults:
+    if "no-gossip" not in bugs:
         node.every(INTERVAL, send_batches)
     node.main()
 

@@ -1,11 +1,11 @@
 #!/usr/bin/env node
-// An echo node, with what other nodes need, too. To ask a node or a service, and wait:
+// An echo node, with an RPC helper for other workloads. To call a node or a service:
 //   try { value = (await rpc("seq-kv", { type: "read", key: "sum" })).value }
-//   catch (error) { if (error.code !== 20) throw error; value = 0 } // 20: there is no such key
-const waiting = new Map() // by msg_id: the functions that wait for a reply
+//   catch (error) { if (error.code !== 20) throw error; value = 0 } // 20: key does not exist
+const waiting = new Map() // msg_id -> callback for the reply
 let me, nodes, last = 0
 
-const handlers = { // they return the fields of the reply
+const handlers = { // each returns the fields of its reply
   init: body => { me = body.node_id; nodes = body.node_ids },
   echo: body => ({ echo: body.echo }),
 }

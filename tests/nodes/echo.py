@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Answers each request with its own payload.
+"""Replies to each request with the same payload.
 
     ./maelstrom test -w echo --bin tests/nodes/echo.py --time-limit 10 --rate 50
 
-With the word `late` a node answers with the payload of the request before.
+Bugs:
+    late  replies with the payload of the previous request
 """
 
 from __future__ import annotations
@@ -12,23 +13,23 @@ import sys
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # node.py
+sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # to find node.py
 
 from node import Message, Node
 
 
 def main() -> None:
-    """Runs the node, with the fault named on the command line."""
+    """Runs the node. A command-line argument enables a bug."""
     node = Node()
-    faults = sys.argv[1:]
-    before: list[Any] = []  # the payload of the last request, if there was one
+    bugs = sys.argv[1:]
+    previous: list[Any] = []  # empty, or the payload of the previous request
 
     @node.on("echo")
     def echo(msg: Message) -> None:
         payload = msg["body"]["echo"]
-        shown = before[0] if before and "late" in faults else payload
-        before[:] = [payload]
-        node.reply(msg, {"type": "echo_ok", "echo": shown})
+        echoed = previous[0] if previous and "late" in bugs else payload
+        previous[:] = [payload]
+        node.reply(msg, {"type": "echo_ok", "echo": echoed})
 
     node.main()
 

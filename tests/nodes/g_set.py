@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Keeps a set that only grows (a CRDT). Nodes send each other the whole set, and merge it.
+"""A grow-only set (a CRDT). Nodes periodically gossip the whole set, and merge what they receive.
 
     ./maelstrom test -w g-set --bin tests/nodes/g_set.py --time-limit 10 --rate 50
 
-With the word `no-merge` a node ignores the sets of the others.
+Bugs:
+    no-merge  ignores the sets of other nodes
 """
 
 from __future__ import annotations
@@ -13,18 +14,18 @@ import sys
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # node.py
+sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # to find node.py
 
 from node import Message, Node
 
-INTERVAL = 0.5  # seconds between two sendings
+INTERVAL = 0.5  # seconds between gossip rounds
 
 
 def main() -> None:
-    """Runs the node, with the fault named on the command line."""
+    """Runs the node. A command-line argument enables a bug."""
     node = Node()
     merges = "no-merge" not in sys.argv[1:]
-    elements: dict[str, Any] = {}  # by their JSON text, since an element may be any JSON
+    elements: dict[str, Any] = {}  # keyed by JSON text, since elements may be unhashable
 
     def add_all(values: list[Any]) -> None:
         elements.update({json.dumps(value, sort_keys=True): value for value in values})

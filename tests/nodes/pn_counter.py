@@ -1,10 +1,13 @@
 #!/usr/bin/env python3
-"""Keeps a counter (a CRDT): for each node, the sums of what it has added and subtracted.
+"""A PN-counter (a CRDT), which tracks each node's total increments and total decrements.
 
     ./maelstrom test -w pn-counter --bin tests/nodes/pn_counter.py --time-limit 10 --rate 50
 
-Both sums only grow, so nodes merge by taking the greater ones. The node serves g-counter too. With
-the word `twice` a node counts every fifth add twice. With `no-merge` it ignores the others' sums.
+Both totals only grow, so nodes merge by taking the maximum. This also serves g-counter.
+
+Bugs:
+    twice     counts every fifth add twice
+    no-merge  ignores the totals of other nodes
 """
 
 from __future__ import annotations
@@ -13,25 +16,25 @@ import sys
 from itertools import count
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # node.py
+sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # to find node.py
 
 from node import Message, Node
 
-INTERVAL = 0.5  # seconds between two sendings
-RARELY = 5
+INTERVAL = 0.5  # seconds between gossip rounds
+BUG_PERIOD = 5
 
 
 def main() -> None:
-    """Runs the node, with the fault named on the command line."""
+    """Runs the node. A command-line argument enables a bug."""
     node = Node()
-    faults = sys.argv[1:]
+    bugs = sys.argv[1:]
     sums: dict[str, tuple[int, int]] = {}  # by node: added, subtracted
     adds = count(1)
 
     @node.on("add")
     def add(msg: Message) -> None:
         delta = msg["body"]["delta"]
-        if next(adds) % RARELY == 0 and "twice" in faults:
+        if next(adds) % BUG_PERIOD == 0 and "twice" in bugs:
             delta *= 2
         added, subtracted = sums.get(node.node_id, (0, 0))
         sums[node.node_id] = added + max(delta, 0), subtracted + max(-delta, 0)
@@ -44,7 +47,7 @@ def main() -> None:
 
     @node.on("merge")
     def merge(msg: Message) -> None:
-        if "no-merge" in faults:
+        if "no-merge" in bugs:
             return
         for node_id, (added, subtracted) in msg["body"]["sums"].items():
             ours = sums.get(node_id, (0, 0))

@@ -1,17 +1,17 @@
 #!/usr/bin/env python3
-"""Executes transactions on the node's own copy of all keys. Nodes send each other their copies.
+"""Executes transactions on a local replica of all keys. Nodes periodically gossip their replicas.
 
     ./maelstrom test -w txn-rw-register --bin tests/nodes/txn.py --time-limit 10 --rate 50 \
         --consistency-models read-committed --availability total --nemesis partition
 
-Each version of a key has the Lamport time of its transaction, and the latest version wins. So the
-nodes always answer, and their registers are read committed. A single node is strict serializable,
-for txn-list-append too. Several nodes would lose appends. With one of these words the node treats
-every fifth transaction wrongly:
+Each version of a key carries the Lamport time of its transaction, and the last writer wins. The
+cluster is therefore totally available, and its registers are read committed. A single node is
+strictly serializable, and also passes txn-list-append; several nodes would lose appends.
 
-    dirty    it refuses a transaction that it has executed
-    lost     it accepts a transaction without keeping its writes
-    stale    it answers reads from an old copy
+Bugs, which affect every fifth transaction:
+    dirty  reports that it aborted, but keeps its writes
+    lost   reports that it committed, but discards its writes
+    stale  serves it from an old copy of the data, if it is read-only
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # node.py
+sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # to find node.py
 
 from node import Message, Node, RPCError
 
-INTERVAL = 0.5  # seconds between two sendings
-RARELY = 5
-Versions = dict[str, list[Any]]  # by a key's JSON text: Lamport time, node and value
+INTERVAL = 0.5  # seconds between gossip rounds
+BUG_PERIOD = 5
+Versions = dict[str, list[Any]]  # key as JSON text -> [Lamport time, node id, value]
 
 
 class Transactions:
-    """A node with its copy of all keys."""
+    """A node and its replica."""
 
-    def __init__(self, fault: str) -> None:
-        self.fault = fault
+    def __init__(self, bug: str) -> None:
+        self.bug = bug
         self.node = Node()
-        self.numbers = count(1)  # of the transactions here
+        self.txn_numbers = count(1)
         self.clock = 0  # the latest Lamport time seen
         self.versions: Versions = {}
-        self.old: Versions = {}  # copy made by the last fifth transaction, for the fault `stale`
+        self.old: Versions = {}  # an outdated copy, for the `stale` bug
         self.node.on("txn", self.txn)
         self.node.on("merge", self.merge)
         self.node.every(INTERVAL, self.send)
@@ -48,27 +48,27 @@ class Transactions:
     def txn(self, msg: Message) -> None:
         """Executes a client's transaction."""
         txn = msg["body"]["txn"]
-        fifth = next(self.numbers) % RARELY == 0
-        only_reads = all(f == "r" for f, _, _ in txn)
-        stale = fifth and only_reads and self.fault == "stale"
+        is_fifth = next(self.txn_numbers) % BUG_PERIOD == 0
+        is_read_only = all(f == "r" for f, _, _ in txn)
+        stale = is_fifth and is_read_only and self.bug == "stale"
         done, writes = execute(txn, self.old if stale else self.versions)
-        if fifth:
+        if is_fifth:
             self.old = {**self.versions}
         self.clock += 1
-        if not (fifth and self.fault == "lost"):
+        if not (is_fifth and self.bug == "lost"):
             self.versions |= {
                 name: [self.clock, self.node.node_id, value] for name, value in writes.items()
             }
-        if fifth and self.fault == "dirty":
+        if is_fifth and self.bug == "dirty":
             raise RPCError.abort("this transaction was given up")
         self.node.reply(msg, {"type": "txn_ok", "txn": done})
 
     def send(self) -> None:
-        """Sends the copy to all other nodes."""
+        """Sends this replica to all other nodes."""
         self.node.broadcast({"type": "merge", "versions": self.versions})
 
     def merge(self, msg: Message) -> None:
-        """Takes the later versions of another node's copy."""
+        """Merges another node's replica, keeping the later version of each key."""
         for name, version in msg["body"]["versions"].items():
             self.clock = max(self.clock, version[0])
             if version[:2] > self.versions.get(name, [0, ""])[:2]:
@@ -76,11 +76,11 @@ class Transactions:
 
 
 def execute(txn: list[list[Any]], versions: Versions) -> tuple[list[list[Any]], dict[str, Any]]:
-    """Returns the transaction with the values of its reads, and the last value of each write."""
+    """Returns the transaction with its reads filled in, and the last value written to each key."""
     done: list[list[Any]] = []
     writes: dict[str, Any] = {}
     for f, key, argument in txn:
-        name = json.dumps(key, sort_keys=True)  # since a key may be any JSON
+        name = json.dumps(key, sort_keys=True)  # keys may be unhashable
         value = writes[name] if name in writes else versions.get(name, [0, "", None])[2]
         if f == "append":
             writes[name] = [*(value or []), argument]
@@ -91,7 +91,7 @@ def execute(txn: list[list[Any]], versions: Versions) -> tuple[list[list[Any]], 
 
 
 def main() -> None:
-    """Runs the node, with the fault named on the command line."""
+    """Runs the node. A command-line argument enables a bug."""
     Transactions(sys.argv[1] if len(sys.argv) > 1 else "none").node.main()
 
 

@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Generates unique ids: a random prefix, then a counter. A restarted node has another prefix.
+"""Generates unique ids from a counter and a random prefix, which changes on every restart.
 
     ./maelstrom test -w unique-ids --bin tests/nodes/unique_ids.py --time-limit 5 --rate 100
 
-With the word `duplicate` the nodes have no prefix, so two nodes generate the same ids.
+Bugs:
+    duplicate  omits the prefix, so different nodes generate the same ids
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ import sys
 from itertools import count
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # node.py
+sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # to find node.py
 
 from node import Message, Node
 
 
 def main() -> None:
-    """Runs the node, with the fault named on the command line."""
+    """Runs the node. A command-line argument enables a bug."""
     node = Node()
     numbers = count()
     prefix = "" if "duplicate" in sys.argv[1:] else f"{node.random.getrandbits(96):024x}-"

@@ -1,4 +1,4 @@
-"""Tests of raft.py. `cluster` has their fixtures."""
+"""Tests for raft.py. The fixtures live in tools/cluster.py, and are re-exported for scripts."""
 
 from tools.cluster import READ, Cluster, Single, write
 

@@ -35,7 +35,7 @@ def contents(cluster: Cluster) -> list[dict[Any, Any]]:
 # 1. No request can take the cluster down
 
 LARGE = "x" * 90_000
-OVER_A_BOUND = {
+OVER_LIMIT = {
     "request": (write("x" * 100_000), 12),
     "key": ({"type": "read", "key": "x" * 100_001}, 12),
     "items": (write([[]] * 100_001), 12),
@@ -47,7 +47,7 @@ OVER_A_BOUND = {
 }
 
 
-@pytest.mark.parametrize(("body", "code"), OVER_A_BOUND.values(), ids=OVER_A_BOUND)
+@pytest.mark.parametrize(("body", "code"), OVER_LIMIT.values(), ids=OVER_LIMIT)
 def test_no_request_can_take_the_cluster_down(body: Body, code: int, tmp_path: Path) -> None:
     cluster = started(folder=tmp_path)
     cluster.ask("n0", txn(["append", 1, LARGE]))
@@ -108,7 +108,7 @@ def test_retries_and_pipelining_are_safe_with_300_writes_in_flight() -> None:
 def test_retries_and_pipelining_are_safe_after_eviction(
     is_retry: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A copy of a request is delayed until the original's reply has left the window."""
+    """A duplicate request is delayed until the original's reply has been evicted."""
     monkeypatch.setattr(raft, "SESSION_WINDOW", 1_000)
     cluster, body = started(), {**write("old"), "msg_id": 1000}
     if is_retry:
@@ -141,7 +141,7 @@ def test_retries_and_pipelining_are_safe_if_a_retry_arrives_just_before_eviction
 
 
 def test_retries_and_pipelining_are_safe_in_a_reused_data_dir(tmp_path: Path) -> None:
-    """The same msg_id with another operation is not a retry, and old requests get no reply."""
+    """Reusing a msg_id for another operation is not a retry. Replayed entries send no reply."""
     cluster = started(folder=tmp_path)
     cluster.ask("n0", {**write("old"), "msg_id": 1000})
     cluster.start(*cluster.ids)
@@ -175,7 +175,7 @@ def test_values_compare_as_json_as_keys_and_in_snapshots(monkeypatch: pytest.Mon
     for key, value in (1, "one"), (True, "true"), (0, "zero"), (False, "false"), (1.0, "1.0"):
         cluster.ask("n0", write(value, key))
     cluster.advance(1)
-    cluster.cuts.clear()
+    cluster.heal()
     cluster.advance(1)
     assert "installed a snapshot" in cluster.log_of("n2")
     for server in cluster.rafts.values():
@@ -188,7 +188,7 @@ def test_values_compare_as_json_as_keys_and_in_snapshots(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("lease_reads", [False, True])
 def test_safety_does_not_depend_on_clocks(lease_reads: bool) -> None:
-    """The leader is cut off, and its clock stands still. That breaks only a lease."""
+    """The leader is cut off and its clock stops. Only --lease-reads then serves a stale read."""
     cluster = Cluster(lease_reads=lease_reads)
     cluster.ask("n0", write("old"))
     cluster.cut("n0")
@@ -220,7 +220,10 @@ def truncate(data: bytearray, position: int) -> None:
 
 
 def filled(size: int, folder: Path) -> Path:
-    """Returns the files that a kill leaves after WRITES. Of three nodes, n2 has none of them."""
+    """Applies WRITES, and returns a copy of the files as a crash would leave them.
+
+    In a cluster of three, n2 misses all of the writes.
+    """
     cluster = started(size, folder / "live")
     if size > 1:
         cluster.cut("n2")
@@ -257,7 +260,7 @@ def test_damage_is_detected_by_a_single_node(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It exits and leaves its files as they are, unless the damage hit unused bytes."""
+    """The node exits without touching its files, unless the damage hit unused bytes."""
     monkeypatch.setattr(raft, "LOG_KEPT", 20_000)
     intact, rng, detections = filled(1, tmp_path), Random(1), 0
     for _ in range(15):
@@ -332,7 +335,7 @@ def test_damage_is_detected_in_files_from_another_cluster(tmp_path: Path) -> Non
     ours.start("n1")
     ours.advance(5)
     assert ours.ask("n2", READ)["code"] == 11  # n2 does not vote for n1
-    ours.cuts.clear()
+    ours.heal()
     ours.advance(5)
     assert ours.values() == ["ours"] * 3 and (tmp_path / "2/n1.damaged-1/n1.db").exists()
 
@@ -352,7 +355,7 @@ def test_a_node_that_lost_its_state_repairs_itself(
     assert cluster.values() == [7, 7, 7]
     cluster.cut("n2")
     cluster.advance(2)
-    assert cluster.ask(victim, write(8)) == WRITE_OK  # so it counts again
+    assert cluster.ask(victim, write(8)) == WRITE_OK  # the victim is part of this majority
 
 
 def test_a_node_that_lost_its_state_repairs_itself_after_damage(tmp_path: Path) -> None:
@@ -363,7 +366,7 @@ def test_a_node_that_lost_its_state_repairs_itself_after_damage(tmp_path: Path) 
     cluster.cut("n0")
     cluster.advance(5)
     assert cluster.ask("n2", READ)["code"] == 11
-    cluster.cuts.clear()
+    cluster.heal()
     cluster.advance(2)
     assert contents(cluster) == [WRITES] * 3 and files_in(folder / "n1.damaged-1") == before
 
@@ -384,7 +387,7 @@ def test_a_node_that_lost_its_state_repairs_itself_only_from_enough_peers(
         cluster.advance(10)
         assert [cluster.ask(node_id, READ)["code"] for node_id in cluster.ids] == [11, 11, 11]
         assert "too few nodes have this cluster's state" in cluster.log_of("n1")
-        cluster.start(*cluster.ids)  # a restart does not make them forget the loss
+        cluster.start(*cluster.ids)  # they must remember the loss across a restart
 
 
 # 7. Snapshots do not stall the node
@@ -394,7 +397,7 @@ def test_a_node_that_lost_its_state_repairs_itself_only_from_enough_peers(
 def test_snapshots_do_not_stall_the_node(
     fault: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No message and no row holds more than a slice, and writes during the transfer are kept."""
+    """No message or row exceeds the chunk size, and writes during the transfer are kept."""
     monkeypatch.setattr(raft, "LOG_KEPT", 3_000)
     monkeypatch.setattr(raft, "CHUNK_SIZE", 1_000)
     cluster, rng = started(folder=tmp_path), Random(1)

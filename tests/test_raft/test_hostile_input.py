@@ -1,4 +1,4 @@
-"""Hostile lines: they end no node, and each request among them is told in words what is wrong."""
+"""Hostile input never crashes a node, and each invalid request gets a descriptive error."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def nested(levels: int) -> Any:
     return value
 
 
-# The fields of a request, as JSON, and the words of its answer
+# A request's fields as JSON -> a regex for the text of its error
 REQUESTS = {
     '"type": "read"': MISSING.format("key"),
     '"type": "write", "key": 1': MISSING.format("value"),
@@ -52,7 +52,8 @@ REQUESTS = {
     '"type": "probe", "cluster": [1, true]': SERVERS + "probe",
     f'"type": "write", "key": 1, "value": {json.dumps(nested(MAX_NESTING + 1))}': DEEP,
 }
-NO_REQUESTS = [
+# Lines that get no reply
+NOT_REQUESTS = [
     "",
     "{",
     "[]",
@@ -66,7 +67,7 @@ NO_REQUESTS = [
     '{"src": "c1", "body": 5}',
     '{"src": 5, "body": {"type": "read", "msg_id": 1}}',
     '{"src": "c1", "body": {"type": "read", "msg_id": [1]}}',
-    '{"src": "c1", "body": {"type": "write", "key": 1, "value": 1}}',  # it has no msg_id
+    '{"src": "c1", "body": {"type": "write", "key": 1, "value": 1}}',  # no msg_id
     '{"src": "c1", "body": {"type": "read_ok", "in_reply_to": {}, "msg_id": 1}}',
     *(
         f'{{"src": "c1", "body": {{"type": "write", "key": 1, "value": {value}, "msg_id": 1}}}}'
@@ -75,43 +76,46 @@ NO_REQUESTS = [
 ]
 
 
-def test_ten_thousand_hostile_lines_end_no_node_and_each_request_is_told_why(
+def test_nodes_survive_ten_thousand_hostile_lines_and_explain_each_error(
     tmp_path: Path,
 ) -> None:
-    world, rng = Cluster(folder=tmp_path), Random(1)
-    world.until(world.leader)
-    world.ask("n0", {"type": "write", "key": "one", "value": 1})
+    cluster, rng = Cluster(folder=tmp_path), Random(1)
+    cluster.until(cluster.leader)
+    cluster.ask("n0", {"type": "write", "key": "one", "value": 1})
     for first in range(0, 10_000, 100):
-        lines: dict[str, list[str]] = {node_id: [] for node_id in world.ids}
+        lines: dict[str, list[str]] = {node_id: [] for node_id in cluster.ids}
         expected = {}
         for number in range(first, first + 100):
-            fields, why = rng.choice([*REQUESTS.items()])
+            fields, pattern = rng.choice([*REQUESTS.items()])
             line = f'{{"src": "h{number}", "body": {{{fields}, "msg_id": {number}}}}}'
             match rng.randrange(4):
                 case 0:
                     line = line[: rng.randrange(len(line) - 1)]
                 case 1:
-                    line = rng.choice(NO_REQUESTS)
+                    line = rng.choice(NOT_REQUESTS)
                 case _:
-                    expected[number] = why
-            lines[rng.choice(world.ids)].append(line)
-        for node_id in world.ids:
-            world.nodes[node_id].read("\n".join(lines[node_id]).encode())
-        world.advance(0.5)
-        texts = {answer["body"]["in_reply_to"]: answer["body"]["text"] for answer in world.inbox}
-        world.inbox.clear()
+                    expected[number] = pattern
+            lines[rng.choice(cluster.ids)].append(line)
+        for node_id in cluster.ids:
+            cluster.nodes[node_id].read("\n".join(lines[node_id]).encode())
+        cluster.advance(0.5)
+        texts = {reply["body"]["in_reply_to"]: reply["body"]["text"] for reply in cluster.inbox}
+        cluster.inbox.clear()
         assert texts.keys() == expected.keys()
-        for number, why in expected.items():
-            assert re.search(why, texts[number])
-    for node_id in world.ids:
-        assert "Traceback" not in "".join(world.nodes[node_id].log_lines)
-        assert world.ask(node_id, {"type": "read", "key": "one"}) == {"type": "read_ok", "value": 1}
+        for number, pattern in expected.items():
+            assert re.search(pattern, texts[number])
+    for node_id in cluster.ids:
+        assert "Traceback" not in "".join(cluster.nodes[node_id].log_lines)
+        assert cluster.ask(node_id, {"type": "read", "key": "one"}) == {
+            "type": "read_ok",
+            "value": 1,
+        }
 
 
 def test_a_value_nested_a_hundred_levels_deep_is_replicated_and_stored(tmp_path: Path) -> None:
-    world, value = Cluster(folder=tmp_path), nested(100)
-    assert world.ask("n1", {"type": "write", "key": 1, "value": value}) == {"type": "write_ok"}
-    world.advance(1)
-    assert world.values() == [value] * 3
-    world.start(*world.ids)
-    assert world.ask("n2", {"type": "read", "key": 1}) == {"type": "read_ok", "value": value}
+    cluster, value = Cluster(folder=tmp_path), nested(100)
+    assert cluster.ask("n1", {"type": "write", "key": 1, "value": value}) == {"type": "write_ok"}
+    cluster.advance(1)
+    assert cluster.values() == [value] * 3
+    cluster.start(*cluster.ids)
+    assert cluster.ask("n2", {"type": "read", "key": 1}) == {"type": "read_ok", "value": value}

@@ -1,4 +1,4 @@
-"""Each rule of the Raft paper holds in tutorial.py and raft.py, and is needed: see rules.py."""
+"""Each safety rule in tools/why/rules.py holds in our Rafts, and its mutant fails without it."""
 
 from __future__ import annotations
 
@@ -7,37 +7,37 @@ from types import ModuleType
 
 import pytest
 
-from tools.why import pages as why
-from tools.why.rules import RULES, Rule
-from tools.why.scenario import Scene, Step
+from tools.why import pages
+from tools.why.narration import Invariant
+from tools.why.rules import RULES, SafetyRule
+from tools.why.scenario import Scenario
 
-PROGRAMS = [(rule, program) for rule in RULES for program in rule.changes]
+CASES = {
+    f"{rule.slug}-{program.__name__}": (rule, program) for rule in RULES for program in rule.mutants
+}
 
 
-@pytest.mark.parametrize(
-    ("rule", "program"),
-    PROGRAMS,
-    ids=[f"{rule.title}-{program.__name__}" for rule, program in PROGRAMS],
-)
-def test_a_scenario_ends_well_with_its_rule_and_as_the_rule_says_without(
-    rule: Rule, program: ModuleType, tmp_path: Path
+def violations(scenario: Scenario) -> list[Invariant]:
+    return [step.violation for step in scenario.steps if step.violation]
+
+
+@pytest.mark.parametrize(("rule", "program"), CASES.values(), ids=CASES)
+def test_the_scenario_passes_on_the_original_and_fails_on_the_mutant(
+    rule: SafetyRule, program: ModuleType, tmp_path: Path
 ) -> None:
-    assert not breaches(rule.run(tmp_path / "with", program))
-    steps = breaches(rule.run(tmp_path / "without", program, has_rule=False))
-    assert steps
-    if program is rule.program:  # the one on the page
-        assert (steps[0].breaks, str(steps[-1])) == (rule.breaks, f"The client {rule.sees}")
-
-
-def breaches(scene: Scene) -> list[Step]:
-    """The steps that break a property."""
-    return [step for step in scene.steps if step.breaks]
+    assert not violations(rule.run(tmp_path / "original", program))
+    mutant = rule.run(tmp_path / "mutant", program, mutate=True)
+    found = violations(mutant)
+    assert found
+    if program is rule.program:  # the page describes this run
+        assert (found[0], found[-1]) == (rule.violates, Invariant.LINEARIZABILITY)
+        assert mutant.last_read == rule.bad_read
 
 
 def test_each_rule_has_a_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(why, "FOLDER", tmp_path / "why")
-    why.main()
-    assert len([*(tmp_path / "why").iterdir()]) == len(RULES) + 1
-    text = (tmp_path / "why" / "a_follower_keeps_its_promise.html").read_text()
-    assert "n2 refused to vote for n3: it has promised to vote for nobody" in text
-    assert "The client read that there is no x, but x was 1" in text
+    monkeypatch.setattr(pages, "FOLDER", tmp_path)
+    pages.main()
+    assert len([*tmp_path.iterdir()]) == len(RULES) + 1  # the slugs are distinct
+    text = (tmp_path / "leader-stickiness.html").read_text("utf-8")
+    assert "n2 refused to vote for n3: leader stickiness is still in effect" in text
+    assert "The client found no x, but x=1 had been acknowledged" in text

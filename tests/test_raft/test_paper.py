@@ -1,8 +1,6 @@
-"""How raft.py does what the Raft paper asks for, in the paper's order and with its sections.
+"""Checks raft.py against the Raft paper, section by section. Test names begin with the section.
 
-rules.py has the paper's safety rules, with a scenario that fails without each.
-
-"Thesis" is Ongaro's dissertation.
+Sections 6.2, 6.4 and 9.6 are from Ongaro's thesis. test_mutants.py covers the safety rules.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ from tools.world import World
 
 
 def with_logs(term: int, *logs: list[int]) -> Cluster:
-    """Nodes in this term with entries of these terms. At first n0 campaigns."""
+    """Returns a cluster in `term`, given each node's entry terms. n0 will campaign first."""
     cluster = Cluster(len(logs))
     cluster.mail.clear()
     for raft, log in zip(cluster.rafts.values(), logs, strict=True):
@@ -41,14 +39,14 @@ def with_logs(term: int, *logs: list[int]) -> Cluster:
 # Section 5.1: terms
 
 
-def test_5_1_a_server_enters_a_later_term_that_it_hears_of() -> None:
+def test_5_1_a_server_adopts_a_later_term() -> None:
     node = Single("n1")
     assert node.hear("n2", "append_entries", term=4)["term"] == 4
     assert (node.raft.term, node.raft.leader) == (4, "n2")
 
 
 @pytest.mark.parametrize("type", ["request_vote_res", "append_entries_res"])
-def test_5_1_a_leader_that_hears_of_a_later_term_appends_no_more(type: str) -> None:
+def test_5_1_a_leader_that_sees_a_later_term_stops_appending(type: str) -> None:
     node = Single()
     node.elect("n1")
     node.hear("n2", type, term=4)
@@ -56,20 +54,21 @@ def test_5_1_a_leader_that_hears_of_a_later_term_appends_no_more(type: str) -> N
     assert (node.raft.role, node.raft.term, terms(node.raft)) == ("follower", 4, [1])
 
 
-def test_5_1_requests_of_an_earlier_term_are_rejected() -> None:
+def test_5_1_requests_with_a_stale_term_are_rejected() -> None:
     node = Single("n1")
     node.hear("n0", "append_entries", term=3)
     reply = node.hear("n2", "append_entries", term=2, entries=entries(2))
     assert (reply["success"], reply["term"], node.raft.log.last_index) == (False, 3, 0)
-    node.advance(0.3)  # n0 is no longer heard
+    node.advance(0.3)  # leader stickiness expires
     assert not node.hear("n2", "request_vote", term=2)["granted"]
-    assert not node.hear("n2", "request_vote", term=3, pre_vote=True)["granted"]  # that has begun
+    # A pre-vote must be for a term that has not started yet.
+    assert not node.hear("n2", "request_vote", term=3, pre_vote=True)["granted"]
 
 
 # Section 5.2: leader election
 
 
-def test_5_2_a_server_that_hears_no_leader_asks_for_votes() -> None:
+def test_5_2_a_follower_without_a_leader_requests_votes() -> None:
     node = Single("n1")
     node.advance(0.99)
     assert not node.messages_to("n0")
@@ -77,7 +76,7 @@ def test_5_2_a_server_that_hears_no_leader_asks_for_votes() -> None:
     assert node.messages_to("n0") and node.messages_to("n2")
 
 
-def test_5_2_a_server_remains_a_follower_while_it_hears_a_leader() -> None:
+def test_5_2_a_server_remains_a_follower_while_it_receives_heartbeats() -> None:
     node = Single("n1")
     for _ in range(50):
         node.hear("n0", "append_entries", term=1)
@@ -85,8 +84,8 @@ def test_5_2_a_server_remains_a_follower_while_it_hears_a_leader() -> None:
         assert node.raft.role == "follower"
 
 
-def test_5_2_a_server_that_has_voted_does_not_campaign_for_an_election_timeout() -> None:
-    """Even if it has just asked for pre-votes."""
+def test_5_2_granting_a_vote_resets_the_election_deadline() -> None:
+    """This holds even for a pre-candidate whose deadline is about to pass."""
     node = Single("n1")
     node.hear("n2", "append_entries", term=1, election_timeout=1.0)
     node.until(lambda: node.raft.role == "pre-candidate")
@@ -96,26 +95,26 @@ def test_5_2_a_server_that_has_voted_does_not_campaign_for_an_election_timeout()
     assert node.raft.role == "follower"
 
 
-def test_5_2_a_server_that_refuses_a_candidate_still_has_its_vote() -> None:
+def test_5_2_a_server_that_denies_one_candidate_can_vote_for_another() -> None:
     node = Single("n1")
     node.raft.log.append(Entry(1))
     assert not node.hear("n2", "request_vote", term=2)["granted"]
     assert node.hear("n0", "request_vote", term=2, last_log_index=1, last_log_term=1)["granted"]
 
 
-def test_5_2_a_candidate_asks_again_as_messages_may_be_lost() -> None:
+def test_5_2_a_candidate_resends_its_vote_requests() -> None:
     node = Single()
-    node.advance(0.5)  # an election timeout is longer
+    node.advance(0.5)  # less than an election timeout
     assert len(node.messages_to("n1")) == 2
 
 
-def test_5_2_a_candidate_leads_with_the_votes_of_a_majority() -> None:
+def test_5_2_a_candidate_wins_with_votes_from_a_majority() -> None:
     node = Single(size=5)
     for peer in ("n1", "n2"):
         node.hear(peer, "request_vote_res", pre_vote=True)
     assert (node.raft.role, node.raft.term, node.raft.voted_for) == ("candidate", 1, "n0")
     node.hear("n1", "request_vote_res")
-    node.hear("n1", "request_vote_res")  # a vote that comes twice counts once
+    node.hear("n1", "request_vote_res")  # a duplicate vote counts once
     node.hear("n2", "request_vote_res", granted=False)
     assert node.raft.role == "candidate"
     node.hear("n3", "request_vote_res")
@@ -140,10 +139,10 @@ def test_5_2_a_candidate_that_does_not_win_starts_a_new_election() -> None:
     assert node.raft.term == 2
 
 
-def test_5_2_a_suspended_candidate_does_not_take_its_pause_for_a_round_trip() -> None:
+def test_5_2_a_suspended_candidate_does_not_mistake_the_pause_for_latency() -> None:
     node = Single()
     node.hear("n1", "request_vote_res", pre_vote=True)
-    sent, node.time = node.time, node.time + 5  # no timer runs
+    sent, node.time = node.time, node.time + 5  # without running timers
     node.hear("n1", "request_vote_res", sent_at=sent)
     assert node.raft.election_timeout == 0.3
 
@@ -163,7 +162,7 @@ def test_5_2_heartbeats_prevent_elections() -> None:
     assert {(raft.term, raft.leader) for raft in cluster.rafts.values()} == {(1, "n0")}
 
 
-def test_5_2_another_server_leads_when_the_leader_fails() -> None:
+def test_5_2_a_new_leader_is_elected_when_the_leader_fails() -> None:
     cluster = Cluster()
     cluster.deliver()
     cluster.cut("n0")
@@ -176,12 +175,12 @@ def test_5_2_another_server_leads_when_the_leader_fails() -> None:
 def test_5_3_an_entry_is_committed_once_a_majority_has_it() -> None:
     node = Single(size=5)
     node.elect("n1", "n2")
-    asked = node.request("n0", write(7))
+    msg_id = node.request("n0", write(7))
     for peer in ("n1", "n2"):
-        assert node.answer(asked) is None and node.raft.commit_index == 0
+        assert node.answer(msg_id) is None and node.raft.commit_index == 0
         node.hear(peer, "append_entries_res", match_index=2)
-        node.hear(peer, "append_entries_res", match_index=1)  # an older answer, which was overtaken
-    assert node.answer(asked) == {"type": "write_ok"} and node.raft.commit_index == 2
+        node.hear(peer, "append_entries_res", match_index=1)  # an older reply, reordered
+    assert node.answer(msg_id) == {"type": "write_ok"} and node.raft.commit_index == 2
 
 
 def test_5_3_all_servers_apply_the_same_entries_in_the_same_order() -> None:
@@ -191,18 +190,18 @@ def test_5_3_all_servers_apply_the_same_entries_in_the_same_order() -> None:
     cluster.until(lambda: cluster.values() == [9, 9, 9])
     logs = [raft.log.entries for raft in cluster.rafts.values()]
     assert logs[0] == logs[1] == logs[2]
-    assert not cluster.inbox  # the leader alone has answered
+    assert not cluster.inbox  # only the leader replied
 
 
-def test_5_3_figure_7_followers_take_over_the_log_of_a_new_leader() -> None:
+def test_5_3_figure_7_followers_converge_on_the_new_leaders_log() -> None:
     cluster = with_logs(
         7,
         [1, 1, 1, 4, 4, 5, 5, 6, 6, 6],
-        [1, 1, 1, 4, 4, 5, 5, 6, 6],  # (a) and (b) lack entries
+        [1, 1, 1, 4, 4, 5, 5, 6, 6],  # (a) and (b) are missing entries
         [1, 1, 1, 4],
-        [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 6],  # (c) and (d) have more
+        [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 6],  # (c) and (d) have extra entries
         [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 7, 7],
-        [1, 1, 1, 4, 4, 4, 4],  # (e) and (f) lack entries, and have others
+        [1, 1, 1, 4, 4, 4, 4],  # (e) and (f) have both problems
         [1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3],
     )
     cluster.advance(1)
@@ -211,15 +210,15 @@ def test_5_3_figure_7_followers_take_over_the_log_of_a_new_leader() -> None:
         assert terms(raft) == [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 8]
 
 
-def test_5_3_a_refusal_tells_up_to_where_the_logs_are_surely_equal() -> None:
-    """So the leader need not send all entries, or even a snapshot."""
+def test_5_3_a_rejection_reports_the_followers_commit_index() -> None:
+    """The leader can resume there, instead of resending its whole log or a snapshot."""
     node = Single("n1")
     node.hear("n0", "append_entries", term=1, entries=entries(1, 1, 1), leader_commit=2)
     reply = node.hear("n0", "append_entries", prev_log_index=9, prev_log_term=1)
     assert (reply["success"], reply["match_index"]) == (False, 2)
 
 
-def test_5_3_the_entries_are_sent_again_once_however_many_messages_were_refused() -> None:
+def test_5_3_several_rejections_cause_only_one_retransmission() -> None:
     node = Single()
     node.elect("n1")
     first = node.messages_to("n2")[-1]["echo"]
@@ -232,8 +231,8 @@ def test_5_3_the_entries_are_sent_again_once_however_many_messages_were_refused(
     assert len(node.messages_to("n2")) == count
 
 
-def test_5_3_a_message_ends_with_the_entry_that_reaches_its_size() -> None:
-    """Entries that the log has dropped do not count."""
+def test_5_3_a_batch_ends_with_the_entry_that_reaches_the_size_limit() -> None:
+    """Truncated entries do not count toward the limit."""
     node, large = Single(), write("x" * 90_000)
     node.hear("n1", "append_entries", term=1, entries=3 * [Entry(1, request(large))])
     node.hear("n2", "append_entries", term=2, entries=entries(2))
@@ -244,8 +243,8 @@ def test_5_3_a_message_ends_with_the_entry_that_reaches_its_size() -> None:
     assert [entry[0] for entry in node.messages_to("n1")[-1]["entries"]] == [2, 3, *11 * [3]]
 
 
-def test_5_3_two_messages_have_each_entry_and_further_ones_none() -> None:
-    """So the loss of one message delays nothing, and a dead follower costs little."""
+def test_5_3_an_unacknowledged_entry_is_sent_at_most_twice() -> None:
+    """One lost message then causes no delay, and a dead follower costs little bandwidth."""
     node = Single()
     node.elect("n1")
     node.hear("n1", "append_entries_res", match_index=1)
@@ -257,7 +256,7 @@ def test_5_3_two_messages_have_each_entry_and_further_ones_none() -> None:
     assert max(sent.count(entry) for entry in sent) == 2 and len(sent) > 30
 
 
-def test_5_3_a_new_leader_begins_after_its_last_old_entry() -> None:
+def test_5_3_a_new_leader_starts_replicating_at_its_no_op() -> None:
     node = Single()
     node.elect("n1")
     node.advance(0.15)
@@ -265,7 +264,7 @@ def test_5_3_a_new_leader_begins_after_its_last_old_entry() -> None:
     assert [(body["prev_log_index"], len(body["entries"])) for body in appends] == [(0, 1)] * 2
 
 
-def test_5_3_a_confirmed_entry_is_not_sent_again() -> None:
+def test_5_3_an_acknowledged_entry_is_not_resent() -> None:
     node = Single()
     node.elect("n1")
     node.hear("n1", "append_entries_res", match_index=1)
@@ -273,8 +272,8 @@ def test_5_3_a_confirmed_entry_is_not_sent_again() -> None:
     assert node.messages_to("n1")[-1]["prev_log_index"] == 1
 
 
-def test_5_3_a_follower_far_away_gets_all_entries() -> None:
-    """Its answers take longer than an election timeout. They make the leader repeat no more."""
+def test_5_3_a_high_latency_follower_gets_all_entries() -> None:
+    """Its replies take longer than an election timeout, but cause no extra retransmissions."""
     node = Single()
     node.elect("n1")
     for value in range(20):
@@ -291,7 +290,7 @@ def test_5_3_a_follower_far_away_gets_all_entries() -> None:
     assert {*sent} == {*range(20)} and max(map(sent.count, sent)) == 2
 
 
-def test_5_6_the_election_timeout_follows_a_network_that_becomes_faster() -> None:
+def test_5_6_the_election_timeout_shrinks_when_latency_drops() -> None:
     node = Single()
     node.elect("n1")
     assert node.raft.leadership
@@ -302,7 +301,7 @@ def test_5_6_the_election_timeout_follows_a_network_that_becomes_faster() -> Non
     assert node.raft.role == "leader" and node.raft.election_timeout == 0.5
 
 
-def test_5_6_the_election_timeout_is_not_for_the_quickest_follower_but_for_a_majority() -> None:
+def test_5_6_the_election_timeout_tracks_the_majority_not_the_fastest_follower() -> None:
     node = Single(size=5)
     node.elect("n1", "n2")
     assert node.raft.leadership
@@ -314,8 +313,8 @@ def test_5_6_the_election_timeout_is_not_for_the_quickest_follower_but_for_a_maj
     assert node.raft.role == "leader" and node.raft.election_timeout == 4
 
 
-def test_5_3_late_answers_do_not_keep_entries_back() -> None:
-    """Messages may have become slower since the election. Each still carries all new entries."""
+def test_5_3_slow_replies_do_not_hold_back_new_entries() -> None:
+    """If latency rises after the election, each message still carries all new entries."""
     node = Single()
     node.elect("n1")
     for _ in range(20):
@@ -344,9 +343,9 @@ def test_5_3_the_leader_sends_entries_until_all_followers_have_them() -> None:
     ("last_term", "last_index", "granted"),
     [(2, 3, True), (2, 4, True), (3, 1, True), (2, 2, False), (1, 9, False)],
 )
-@pytest.mark.parametrize("pre", [True, False])
-def test_5_4_1_only_a_log_that_is_as_up_to_date_gets_a_vote(
-    last_term: int, last_index: int, granted: bool, pre: bool
+@pytest.mark.parametrize("pre_vote", [True, False])
+def test_5_4_1_a_candidate_needs_an_up_to_date_log(
+    last_term: int, last_index: int, granted: bool, pre_vote: bool
 ) -> None:
     node = Single("n1")
     node.hear("n0", "append_entries", term=2, entries=entries(1, 2, 2))
@@ -355,14 +354,14 @@ def test_5_4_1_only_a_log_that_is_as_up_to_date_gets_a_vote(
         "n2",
         "request_vote",
         term=4,
-        pre_vote=pre,
+        pre_vote=pre_vote,
         last_log_index=last_index,
         last_log_term=last_term,
     )
     assert reply["granted"] == granted
 
 
-def test_5_4_2_an_entry_of_the_leaders_own_term_commits_those_before_it() -> None:
+def test_5_4_2_committing_an_entry_from_the_current_term_commits_earlier_ones() -> None:
     node = Single("n1")
     node.hear("n0", "append_entries", term=2, entries=entries(1, 2))
     node.elect("n2")
@@ -372,19 +371,19 @@ def test_5_4_2_an_entry_of_the_leaders_own_term_commits_those_before_it() -> Non
     assert node.raft.commit_index == 3
 
 
-# Sections 5.5 and 5.6: crashes, and timing
+# Sections 5.5 and 5.6: crashes and timing
 
 
-def test_5_5_nodes_that_restart_have_lost_nothing(tmp_path: Path) -> None:
+def test_5_5_committed_writes_survive_a_restart_of_all_nodes(tmp_path: Path) -> None:
     cluster = Cluster(folder=tmp_path)
     cluster.ask("n0", write(7))
     cluster.start(*cluster.ids)
-    assert cluster.values() == [None, None, None]  # nobody knows yet that it is committed
+    assert cluster.values() == [None, None, None]  # the commit index is not persisted
     cluster.until(cluster.leader)
     assert cluster.ask("n1", READ) == {"type": "read_ok", "value": 7}
 
 
-def test_5_5_a_restarted_leader_ignores_messages_to_the_leader(tmp_path: Path) -> None:
+def test_5_5_a_restarted_leader_ignores_messages_meant_for_a_leader(tmp_path: Path) -> None:
     node = Single(folder=tmp_path)
     node.elect("n1")
     node.start("n0")
@@ -402,18 +401,18 @@ def test_5_6_the_election_timeout_is_longer_than_a_round_trip() -> None:
     assert node.raft.election_timeout == 10
 
 
-def test_5_6_a_quick_answer_also_shortens_the_wait_that_has_begun() -> None:
+def test_5_6_a_fast_reply_also_moves_up_the_current_deadline() -> None:
     node = Single()
     node.hear("n1", "request_vote_res", pre_vote=True, granted=False)
     assert node.raft.election_timeout == 0.3 and node.raft.election_deadline <= 0.6
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_5_6_candidates_notice_that_a_slow_network_is_fast_again(seed: int) -> None:
-    """They do not wait for as long as the slow one needed."""
+def test_5_6_a_leader_is_elected_promptly_once_latency_drops(seed: int) -> None:
+    """The long election timeout from the slow period must not delay the next election."""
     cluster = Cluster(seed=seed)
     cluster.advance(2)
-    for _ in range(8):  # messages are up to 3 s late
+    for _ in range(8):  # delay messages by up to 3 s
         cluster.advance(3, delivering=False)
         for _ in range(len(cluster.mail)):
             cluster.step()
@@ -429,7 +428,7 @@ def short_logs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("short_logs")
-def test_7_a_follower_that_lacks_forgotten_entries_gets_a_snapshot() -> None:
+def test_7_a_follower_that_needs_compacted_entries_gets_a_snapshot() -> None:
     cluster = Cluster()
     cluster.deliver()
     cluster.cut("n2")
@@ -437,7 +436,7 @@ def test_7_a_follower_that_lacks_forgotten_entries_gets_a_snapshot() -> None:
         cluster.ask("n0", write(value))
     cluster.advance(1)
     assert cluster.rafts["n0"].log.base > 10 and cluster.values() == [19, 19, None]
-    cluster.cuts.clear()
+    cluster.heal()
     cluster.until(lambda: cluster.values() == [19, 19, 19], seconds=1)
     n0, _, n2 = cluster.rafts.values()
     assert n2.sessions.replies == n0.sessions.replies and n2.log.position == n0.log.position
@@ -490,13 +489,13 @@ def test_7_after_a_snapshot_the_leader_sends_only_later_entries() -> None:
 def test_7_a_snapshot_ends_with_the_last_committed_entry() -> None:
     node = Single()
     node.hear("n1", "append_entries", term=1, entries=entries(*10 * [1]), leader_commit=10)
-    node.elect("n1")  # with a no-op of term 2, which is not committed
+    node.elect("n1")  # appends an uncommitted no-op in term 2
     message = node.hear("n2", "append_entries_res", success=False)
     assert (message["last_index"], message["last_term"]) == (10, 1)
 
 
 def snapshot(index: int, term: int, value: Any) -> Body:
-    """Returns the only chunk of a snapshot after this entry, in which key 1 has this value."""
+    """Returns a single-chunk snapshot of {1: value} that ends at this index and term."""
     (chunk,) = chunks(index, term, {1: value})
     return chunk
 
@@ -507,11 +506,11 @@ def test_7_a_snapshot_replaces_a_log_that_lacks_its_last_entry(tmp_path: Path) -
     node.hear("n2", "append_entries", term=3, prev_log_index=2, prev_log_term=2)
     node.hear("n2", "install_snapshot", **snapshot(2, 2, 7))
     assert (node.raft.log.position, node.values()) == ((2, 2), [7])
-    node.start("n1")  # the entries after the snapshot do not come back
+    node.start("n1")  # the discarded entries must not reappear
     assert (node.raft.log.position, node.values()) == ((2, 2), [7])
 
 
-def test_7_entries_after_a_snapshot_stay_if_the_log_has_its_last_entry(tmp_path: Path) -> None:
+def test_7_entries_after_a_snapshot_are_kept_if_the_log_has_its_last_entry(tmp_path: Path) -> None:
     node = Single("n1", folder=tmp_path)
     node.hear("n0", "append_entries", term=1, entries=entries(1, 1, 1, 1))
     node.hear("n0", "install_snapshot", term=1, **snapshot(2, 1, 7))
@@ -520,8 +519,8 @@ def test_7_entries_after_a_snapshot_stay_if_the_log_has_its_last_entry(tmp_path:
     assert (node.raft.log.base, terms(node.raft)) == (2, [1, 1])
 
 
-def test_7_only_a_follower_that_answers_gets_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A snapshot may be large, so none is made for a node that is cut off."""
+def test_7_only_a_responsive_follower_gets_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Snapshots can be large, so the leader does not send one to an unreachable node."""
     monkeypatch.setattr("raft.LOG_KEPT", 0)
     cluster, snapshots = Cluster(), list[str]()
 
@@ -541,7 +540,7 @@ def test_7_only_a_follower_that_answers_gets_a_snapshot(monkeypatch: pytest.Monk
     assert snapshots == ["n2"] and cluster.values() == [4, 4, 4]
 
 
-def test_7_a_message_with_entries_from_before_a_snapshot_does_no_harm() -> None:
+def test_7_entries_already_covered_by_a_snapshot_are_skipped() -> None:
     node = Single("n1")
     node.hear("n0", "install_snapshot", term=1, **snapshot(3, 1, 7))
     assert node.hear("n0", "append_entries", entries=entries(1, 1))["success"]
@@ -549,7 +548,7 @@ def test_7_a_message_with_entries_from_before_a_snapshot_does_no_harm() -> None:
     assert (reply["match_index"], node.raft.log.last_index, node.values()) == (4, 4, [7])
 
 
-def test_7_a_snapshot_counts_even_if_its_leader_was_just_replaced() -> None:
+def test_7_a_snapshot_from_a_deposed_leader_is_installed() -> None:
     node = Single("n1")
     node.hear("n2", "append_entries", term=2)
     reply = node.hear("n0", "install_snapshot", term=1, **snapshot(3, 1, 7))
@@ -560,14 +559,14 @@ def test_7_a_snapshot_counts_even_if_its_leader_was_just_replaced() -> None:
 # Section 8: clients
 
 
-def test_8_any_node_takes_requests() -> None:
+def test_8_any_node_accepts_requests() -> None:
     cluster = Cluster()
     cluster.deliver()
     assert cluster.ask("n1", write(7)) == {"type": "write_ok"}
     assert cluster.ask("n2", READ) == {"type": "read_ok", "value": 7}
 
 
-def test_8_a_request_that_a_leader_has_lost_goes_to_the_next_one() -> None:
+def test_8_a_lost_request_is_forwarded_to_the_next_leader() -> None:
     cluster = Cluster()
     cluster.deliver()
     cluster.cut("n0")
@@ -575,14 +574,14 @@ def test_8_a_request_that_a_leader_has_lost_goes_to_the_next_one() -> None:
     assert cluster.leader() != "n0"
 
 
-def test_8_a_request_that_no_leader_got_has_certainly_not_happened() -> None:
+def test_8_a_request_that_was_never_forwarded_fails_definitely() -> None:
     node = Single("n1")
     assert node.ask("n1", write(7))["code"] == 11
     node.hear("n0", "append_entries", term=1)
     assert "forward" not in [body["type"] for body in node.messages_to("n0")]
 
 
-def test_8_a_request_whose_client_has_given_up_goes_to_no_further_leader() -> None:
+def test_8_an_expired_request_is_not_forwarded_to_the_next_leader() -> None:
     node = Single("n1")
     node.hear("n0", "append_entries", term=1)
     node.request("n1", write(7))
@@ -598,7 +597,7 @@ def test_8_an_operation_takes_effect_once() -> None:
     cas = {"type": "cas", "key": 1, "from": 1, "to": 2, "msg_id": 50}
     assert cluster.ask("n0", cas) == {"type": "cas_ok"}
     cluster.ask("n0", {**write(1), "msg_id": 51})
-    cluster.request("n0", cas)  # a copy that comes late
+    cluster.request("n0", cas)  # a delayed duplicate
     cluster.advance(1)
     assert cluster.values() == [1, 1, 1]
 
@@ -609,7 +608,7 @@ def test_8_msg_ids_may_be_negative() -> None:
     assert cluster.values()[0] == 7
 
 
-def test_8_a_request_without_msg_id_is_refused() -> None:
+def test_8_a_request_without_a_msg_id_has_no_effect() -> None:
     cluster = Cluster()
     cluster.deliver()
     cluster.nodes["n0"].receive({"src": "c1", "dest": "n0", "body": write(7)})
@@ -617,7 +616,7 @@ def test_8_a_request_without_msg_id_is_refused() -> None:
     assert cluster.ask("n0", READ)["code"] == 20
 
 
-def test_8_a_client_cannot_send_the_messages_of_servers() -> None:
+def test_8_a_client_cannot_send_raft_messages() -> None:
     cluster = Cluster()
     assert cluster.ask("n0", {"type": "append_entries", "term": 9})["code"] == 10
 
@@ -625,14 +624,14 @@ def test_8_a_client_cannot_send_the_messages_of_servers() -> None:
 @pytest.mark.parametrize(
     "txn", [[["w", 1, 7], ["increment", 2, 1]], [["append", 1, 7], ["w", [], 7]], [["w"]], 7]
 )
-def test_8_a_malformed_transaction_is_refused_as_a_whole(txn: Any) -> None:
+def test_8_a_malformed_transaction_is_rejected_as_a_whole(txn: Any) -> None:
     cluster = Cluster()
     assert cluster.ask("n0", {"type": "txn", "txn": txn})["code"] == 12
     assert cluster.ask("n0", READ)["code"] == 20
 
 
 @pytest.mark.parametrize(
-    ("wrong", "why"),
+    ("body", "text"),
     [
         ({"type": "write", "key": 1}, "the field 'value' is missing"),
         (write("x" * 100_000), "the request has 100,0"),
@@ -640,9 +639,9 @@ def test_8_a_malformed_transaction_is_refused_as_a_whole(txn: Any) -> None:
     ],
     ids=["field", "size", "nesting"],
 )
-def test_8_a_request_that_cannot_be_done_is_refused(wrong: Body, why: str) -> None:
-    answer = Cluster().ask("n0", wrong)
-    assert answer["code"] == 12 and answer["text"].startswith(why)
+def test_8_an_invalid_request_is_rejected(body: Body, text: str) -> None:
+    reply = Cluster().ask("n0", body)
+    assert reply["code"] == 12 and reply["text"].startswith(text)
 
 
 @pytest.mark.parametrize("make", [Server, Raft])
@@ -661,7 +660,7 @@ def test_every_operation_is_applied_under_the_nodes_lock(
     node = world.add("n0", lambda node: node)
     node.lock = lock
     server = make(node)
-    node.lock = nullcontext()  # so that only the server can hold the lock, and not the turn
+    node.lock = nullcontext()  # the turn no longer takes the lock, so the server must
     world.init()
     before = server.state_machine
     assert world.call("n0", write(7)) == {"type": "write_ok"}
@@ -679,11 +678,11 @@ def small_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("small_backlog")
 @pytest.mark.parametrize("body", [write(7), READ], ids=["writes", "reads"])
-def test_a_leader_refuses_requests_while_many_wait_and_tells_its_followers(body: Body) -> None:
+def test_an_overloaded_leader_rejects_requests_and_reports_its_backlog(body: Body) -> None:
     node = Single()
-    node.elect("n1")  # its no-op waits, too
-    answers = [node.answer(node.request("n0", body)) for _ in range(3)]
-    assert [answer and answer["code"] for answer in answers] == [None, None, 11]
+    node.elect("n1")  # its no-op counts toward the backlog
+    replies = [node.answer(node.request("n0", body)) for _ in range(3)]
+    assert [reply and reply["code"] for reply in replies] == [None, None, 11]
     node.advance(0.2)
     assert node.messages_to("n1")[-1]["backlog"] == 3
     node.hear("n1", "append_entries_res", match_index=node.raft.log.last_index)
@@ -691,7 +690,7 @@ def test_a_leader_refuses_requests_while_many_wait_and_tells_its_followers(body:
 
 
 @pytest.mark.usefixtures("small_backlog")
-def test_a_follower_refuses_requests_while_many_wait_at_its_leader() -> None:
+def test_a_follower_rejects_requests_while_its_leader_is_overloaded() -> None:
     node = Single("n1")
     node.hear("n0", "append_entries", term=1, backlog=3)
     assert node.call("n1", write(7))["code"] == 11
@@ -702,16 +701,16 @@ def test_a_follower_refuses_requests_while_many_wait_at_its_leader() -> None:
 
 
 @pytest.mark.usefixtures("small_backlog")
-def test_only_few_requests_wait_for_a_leader_so_that_they_do_not_overload_it() -> None:
+def test_the_backlog_is_bounded_while_there_is_no_leader() -> None:
     node = Single("n1")
-    answers = [node.answer(node.request("n1", write(7))) for _ in range(4)]
-    assert [answer and answer["code"] for answer in answers] == [None, None, None, 11]
+    replies = [node.answer(node.request("n1", write(7))) for _ in range(4)]
+    assert [reply and reply["code"] for reply in replies] == [None, None, None, 11]
 
 
-# Leaders without a majority, and leases (thesis 6.2 and 6.4)
+# Thesis 6.2 and 6.4: isolated leaders, reads and leases
 
 
-def test_6_2_a_leader_that_hears_no_majority_steps_down() -> None:
+def test_6_2_a_leader_that_loses_its_majority_steps_down() -> None:
     node = Single(size=5)
     node.elect("n1", "n2")
     for followers in [("n1", "n2")] * 5 + [("n1",)] * 2:
@@ -719,7 +718,7 @@ def test_6_2_a_leader_that_hears_no_majority_steps_down() -> None:
         for follower in followers:
             node.hear(follower, "append_entries_res", match_index=1)
         node.advance(0.25)
-    node.advance(0.05)  # an election timeout is random, and is seen to have ended by the next tick
+    node.advance(0.05)  # the deadline is randomized, and checked only at the next tick
     assert node.raft.role == "pre-candidate"
     assert node.ask("n0", write(7))["code"] == 11
 
@@ -728,7 +727,7 @@ def test_6_4_with_a_lease_a_read_needs_no_messages() -> None:
     node = Single(lease_reads=True)
     node.elect("n1")
     node.hear("n1", "append_entries_res", match_index=1)
-    node.hear("n1", "append_entries_res", round=1, sent_at=-9)  # a reply that was overtaken
+    node.hear("n1", "append_entries_res", round=1, sent_at=-9)  # an older reply, reordered
     node.advance(0.26)
     assert node.answer(node.request("n0", READ))
 
@@ -751,7 +750,7 @@ def test_6_4_a_read_waits_for_a_majority_to_reply_to_a_later_message(lease_reads
 @pytest.mark.parametrize(
     ("size", "term", "is_served"), [(3, 1, True), (3, 0, False), (5, 1, False)]
 )
-def test_6_4_a_forwarder_in_the_same_term_counts_towards_that_majority(
+def test_6_4_a_follower_that_forwards_a_read_counts_toward_the_majority(
     size: int, term: int, is_served: bool
 ) -> None:
     node = Single(size=size)
@@ -761,10 +760,10 @@ def test_6_4_a_forwarder_in_the_same_term_counts_towards_that_majority(
     assert bool(node.answer(node.forward("n1", READ, term=term))) == is_served
 
 
-def test_6_4_an_answer_to_a_message_of_an_earlier_term_is_no_promise() -> None:
-    """The follower refused that message, so it promised nothing to its sender.
+def test_6_4_a_reply_to_a_message_from_an_earlier_term_grants_no_lease() -> None:
+    """The follower rejected that message, so its leader stickiness was not renewed.
 
-    If the leader's machine has restarted since then, so has its clock: the message seems new.
+    If the leader's machine has rebooted since, its clock was reset, and the message can look new.
     """
     node = Single()
     node.elect("n1")
@@ -772,35 +771,37 @@ def test_6_4_an_answer_to_a_message_of_an_earlier_term_is_no_promise() -> None:
     assert node.raft.lease_end() == -math.inf
 
 
-def test_6_4_a_leader_that_is_cut_off_serves_no_stale_read() -> None:
+def test_6_4_an_isolated_leader_serves_no_stale_reads() -> None:
     cluster = Cluster()
     cluster.ask("n0", write(0))
     cluster.cut("n0")
     written, writing = 0, cluster.request("n1", write(1), "c2")
-    reads: dict[int, int] = {}  # by msg_id: the last value that was written when the read came
+    reads: dict[int, int] = {}  # msg_id -> the last value acknowledged before that read
     for _ in range(200):
         reads[cluster.request("n0", READ)] = written
         cluster.advance(0.01)
-        for asked, least in reads.items():
-            if answer := cluster.answer(asked):
-                assert answer.get("value", least) >= least
+        for msg_id, least in reads.items():
+            if reply := cluster.answer(msg_id):
+                assert reply.get("value", least) >= least
         if cluster.answer(writing):
             written += 1
             writing = cluster.request("n1", write(written + 1), "c2")
     assert written > 100
 
 
-@pytest.mark.parametrize("pre", [True, False])
-def test_6_4_a_leader_votes_for_nobody_before_its_lease_ends(pre: bool) -> None:
+@pytest.mark.parametrize("pre_vote", [True, False])
+def test_6_4_a_leader_does_not_vote_while_it_holds_a_lease(pre_vote: bool) -> None:
     node = Single()
     node.elect("n1")
     node.hear("n1", "append_entries_res", match_index=1)
     node.advance(0.26)
-    reply = node.hear("n2", "request_vote", term=2, pre_vote=pre, last_log_index=9, last_log_term=1)
+    reply = node.hear(
+        "n2", "request_vote", term=2, pre_vote=pre_vote, last_log_index=9, last_log_term=1
+    )
     assert not reply["granted"] and node.raft.role == "leader"
 
 
-def test_6_4_reads_are_quick_even_if_the_votes_came_slowly() -> None:
+def test_6_4_reads_are_fast_even_after_a_slow_election() -> None:
     cluster = Cluster()
     while cluster.rafts["n0"].role != "candidate":
         cluster.step()
@@ -812,7 +813,7 @@ def test_6_4_reads_are_quick_even_if_the_votes_came_slowly() -> None:
         cluster.advance(0.5)
 
 
-def test_6_4_a_follower_waits_as_long_as_its_present_leader_says() -> None:
+def test_6_4_a_follower_uses_the_election_timeout_of_its_current_leader() -> None:
     node = Single("n1")
     node.hear("n0", "append_entries", term=1, election_timeout=10.0)
     node.hear("n2", "append_entries", term=2, election_timeout=0.3)
@@ -820,21 +821,21 @@ def test_6_4_a_follower_waits_as_long_as_its_present_leader_says() -> None:
     assert node.hear("n0", "request_vote", term=3)["granted"]
 
 
-# PreVote (thesis 9.6)
+# Thesis 9.6: Pre-Vote
 
 
-def test_9_6_a_node_that_cannot_win_begins_no_term() -> None:
+def test_9_6_a_node_that_cannot_win_does_not_start_a_term() -> None:
     cluster = Cluster()
     cluster.deliver()
     cluster.cut("n2")
     cluster.advance(10)
     assert cluster.rafts["n2"].role == "pre-candidate"
-    cluster.cuts.clear()
+    cluster.heal()
     cluster.advance(10)
     assert {(raft.term, raft.leader) for raft in cluster.rafts.values()} == {(1, "n0")}
 
 
-def test_9_6_a_pre_vote_is_no_promise() -> None:
+def test_9_6_a_pre_vote_is_not_binding() -> None:
     node = Single("n1")
     assert node.hear("n2", "request_vote", term=1, pre_vote=True)["granted"]
     assert node.hear("n0", "request_vote", term=1, pre_vote=True)["granted"]
@@ -843,10 +844,8 @@ def test_9_6_a_pre_vote_is_no_promise() -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("links", ["01 12", "02 12", "04 14", "04 14 24 34", "03 31 12 24"])
-def test_9_6_a_majority_that_hangs_together_by_one_node_elects_a_leader(
-    links: str, seed: int
-) -> None:
-    """Perhaps only that node can win, while the others ask for its vote again and again."""
+def test_9_6_a_majority_connected_through_one_node_elects_a_leader(links: str, seed: int) -> None:
+    """In some of these topologies only the hub can win, while the others keep campaigning."""
     cluster = Cluster(3 if links == "01 12" else 5, seed=seed)
     pairs = [{f"n{number}" for number in pair} for pair in links.split()]
     cluster.lost = lambda message: {message["src"], message["dest"]} not in pairs
@@ -854,7 +853,7 @@ def test_9_6_a_majority_that_hangs_together_by_one_node_elects_a_leader(
 
 
 def test_9_6_a_node_that_cannot_win_does_not_keep_others_from_campaigning() -> None:
-    """n0 hears n1 alone, and asks for votes again and again. All others hear each other."""
+    """n0 can reach only n1, and keeps campaigning. The other nodes are fully connected."""
     cluster = Cluster(5)
     cluster.cut("n0", "n2", "n3", "n4")
     cluster.advance(10)
@@ -862,7 +861,7 @@ def test_9_6_a_node_that_cannot_win_does_not_keep_others_from_campaigning() -> N
 
 
 def test_9_6_a_node_that_cannot_hear_the_leader_does_not_depose_it() -> None:
-    """n1 asks n0 for its vote, also while the answers of n2 are late and n0 has no lease."""
+    """n1 asks n0 for a pre-vote while n2's replies are lost and n0's lease has expired."""
     cluster = Cluster()
     cluster.advance(2)
     leader = cluster.rafts["n0"]

@@ -1,4 +1,4 @@
-"""Each step of the protocol in `Recovery`'s docstring, and the start of a new cluster."""
+"""The recovery protocol, by the steps in `Recovery`'s docstring, including a new cluster."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ NO_CLUSTER = [0, False]
 
 
 def wiped(size: int = 3, folder: Path | None = None) -> Single:
-    """Returns n1 without state, after a leader's heartbeat has shown that it lost it."""
+    """Returns a blank n1 that has learned from a leader's heartbeat that it lost its state."""
     node = Single("n1", size, folder, is_blank=True)
     node.hear("n0", "append_entries", term=3)
     return node
@@ -26,7 +26,7 @@ def finish_first_round(node: Single, term: int = 0) -> Single:
 
 
 def recovered(folder: Path | None = None) -> Single:
-    """Returns n1 after its peers have replied. The best log ends with entry 2 of term 3."""
+    """Returns n1 after its peers have replied. The best log ends at index 2, in term 3."""
     node = finish_first_round(wiped(folder=folder))
     node.hear("n0", "probe_res", term=3, position=[3, 2])
     node.hear("n2", "probe_res", term=4, position=[2, 9])
@@ -69,13 +69,13 @@ def test_1_votes_for_an_earlier_incarnation_are_ignored() -> None:
 
 
 def test_1_only_the_first_node_sends_at_startup() -> None:
-    """In Maelstrom, the peers of any other node may not exist yet."""
+    """Maelstrom starts the first node last, so only it can be sure that its peers exist."""
     cluster = Cluster()
     cluster.advance(0.5, delivering=False)
     assert {message["src"] for message in cluster.mail} == {"n0"}
 
 
-# Step 2: a new cluster, or a loss
+# Step 2: a new cluster, or lost state
 
 
 def test_2_a_recovering_node_does_not_vote_campaign_acknowledge_or_forward() -> None:
@@ -89,7 +89,7 @@ def test_2_a_recovering_node_does_not_vote_campaign_acknowledge_or_forward() -> 
 
 
 def test_2_a_blank_node_does_not_vote_for_a_peer_that_has_state() -> None:
-    """n2 voted once but has an empty log. n0 may have committed entries with n1's lost disk."""
+    """n2 has a term but an empty log. n0 and n1 may have committed entries before n1's wipe."""
     node = Single("n1", is_blank=True)
     node.hear("n2", "probe_res", term=1, cluster=NO_CLUSTER)
     grants_vote(node, 2, (0, 0))
@@ -112,7 +112,7 @@ def test_2_a_new_cluster_starts_with_a_bare_majority() -> None:
     cluster.cut("n1")
     cluster.advance(5)
     assert cluster.ask("n2", write(7)) == WRITE_OK
-    cluster.cuts.clear()
+    cluster.heal()
     cluster.advance(1)
     assert cluster.values() == [7] * 5
 
@@ -127,7 +127,7 @@ def test_2_a_first_leader_that_never_committed_has_lost_nothing(successor_fails:
     cluster.advance(3)
     cluster.ask("n1", write(7))
     cluster.advance(1)
-    cluster.cuts.clear()
+    cluster.heal()
     if successor_fails:
         cluster.cut(cluster.leader())
     cluster.advance(3)
@@ -143,7 +143,7 @@ def test_2_a_committed_node_ignores_requests_from_another_uncommitted_log(type: 
     assert (node.raft.term, terms(node.raft)) == (1, [1])
 
 
-def test_2_an_uncommitted_log_is_replaced_by_that_of_another_first_leader() -> None:
+def test_2_an_uncommitted_log_is_discarded_for_another_first_leader() -> None:
     node = Single("n1")
     node.hear("n0", "append_entries", term=1, entries=entries(1), cluster=[5, False])
     reply = node.hear(
@@ -152,11 +152,11 @@ def test_2_an_uncommitted_log_is_replaced_by_that_of_another_first_leader() -> N
     assert not reply["success"] and node.raft.cluster.id == 6
 
 
-# Step 3: all peers, and enough of them with state
+# Step 3: all peers must reply, and enough of them must have state
 
 
 def test_3_only_replies_to_a_second_round_show_what_is_committed() -> None:
-    """During the first round, a leader may commit with an old acknowledgement, and be wiped too."""
+    """In the first round, a leader can still commit with an old ack, and then be wiped too."""
     node = wiped()
     first_nonce = node.raft.nonce
     finish_first_round(node, term=9)
@@ -237,14 +237,14 @@ def test_4_the_node_does_not_campaign_until_it_has_caught_up() -> None:
     assert "request_vote" in types_sent(node)
 
 
-def test_4_the_node_has_no_state_for_others_until_it_has_caught_up() -> None:
+def test_4_the_node_reports_no_state_until_it_has_caught_up() -> None:
     node = recovered()
     assert not node.hear("n2", "probe")["has_state"]
     node.hear("n0", "append_entries", term=5, entries=entries(3, 3))
     assert node.hear("n2", "probe")["has_state"]
 
 
-# Step 5: the leader forgets
+# Step 5: the leader resets the node's progress
 
 
 def test_5_a_leader_forgets_the_progress_of_a_node_that_probes() -> None:

@@ -1,4 +1,4 @@
-"""A node's files: after a restart it has everything that it acknowledged, or it knows that not."""
+"""Persistence: a restarted node has everything it acknowledged, or detects that it does not."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from workbench.run.virtual_node import Ended, Killed
 NODE_IDS = ["n0", "n1", "n2"]
 
 
-class Disk(sqlite3.Connection):
-    """A database that calls `before(statement)`, which may raise, before each statement."""
+class HookedConnection(sqlite3.Connection):
+    """A connection that calls `before(sql)` ahead of each statement, to inject faults."""
 
     before: Callable[[str], object]
 
@@ -45,31 +45,31 @@ class Disk(sqlite3.Connection):
 
 
 def copied(folder: Path) -> Path:
-    """Returns a copy of a running node's files, which is what a kill would leave."""
+    """Returns a copy of a running node's files, as a crash would leave them."""
     copy = folder.with_name(f"{folder.name}+")
     shutil.rmtree(copy, ignore_errors=True)
     return shutil.copytree(folder, copy)
 
 
-class Member(Single):
+class PersistentNode(Single):
     """The node n1, with its files in `folder`."""
 
     def __init__(self, folder: Path, before: Callable[[str], object] = lambda sql: None) -> None:
-        def connect(path: Path, **options: Any) -> Disk:
-            self.db = Disk(path, **options)
+        def connect(path: Path, **options: Any) -> HookedConnection:
+            self.db = HookedConnection(path, **options)
             self.db.before = before
             return self.db
 
         with patch.object(sqlite3, "connect", connect):
             super().__init__("n1", folder=folder)
 
-    def restarted(self) -> Member:
-        """Returns the node as it comes back after a kill at this moment."""
+    def restarted(self) -> PersistentNode:
+        """Returns the node that would come up if this one were killed now."""
         assert self.folder
-        return Member(copied(self.folder))
+        return PersistentNode(copied(self.folder))
 
-    def memory(self) -> tuple[object, ...]:
-        """Returns the term, the vote, the log's position, and the map that the log leads to."""
+    def state(self) -> tuple[object, ...]:
+        """Returns the term, the vote, the log's position, and the map after applying the log."""
         log, state = self.raft.log, self.raft.state_machine
         for entry in log.between(self.raft.last_applied + 1, log.last_index):
             state, _ = state.apply(entry.request.op if entry.request else READ)
@@ -84,7 +84,7 @@ def vote(term: int) -> tuple[str, Body]:
 def append(
     term: int, previous: tuple[int, int], *values: int, timeout: float = 1.0
 ) -> tuple[str, Body]:
-    """Returns a leader's message with a write of each value. All earlier entries are committed."""
+    """Returns an append_entries that writes each value, and commits all earlier entries."""
     return "append_entries", {
         "term": term,
         "prev_log_index": previous[0],
@@ -102,8 +102,8 @@ def snapshot(term: int, index: int, items: dict[str, int]) -> list[tuple[str, Bo
         ]
 
 
-def hear(member: Member, src: str, message: tuple[str, Body]) -> Body:
-    return member.hear(src, message[0], **message[1])
+def hear(node: PersistentNode, src: str, message: tuple[str, Body]) -> Body:
+    return node.hear(src, message[0], **message[1])
 
 
 # Restarts
@@ -117,23 +117,23 @@ TURNS = [
     ("n0", append(2, (5, 2), 10, 11, 12)),
     ("n2", append(3, (6, 2), 13)),  # replaces 11 and 12
     *(("n2", chunk) for chunk in snapshot(3, 9, {"k0": 20, "k1": 21, "k2": 22})),
-    *(("n2", chunk) for chunk in snapshot(3, 12, {"k0": 30})),  # overwrites the first one's rows
+    *(("n2", chunk) for chunk in snapshot(3, 12, {"k0": 30})),  # reuses the first snapshot's rows
 ]
 
 
-def take_turns(folder: Path, before: Callable[[str], object]) -> Iterator[Member]:
+def take_turns(folder: Path, before: Callable[[str], object]) -> Iterator[PersistentNode]:
     """Yields a node after its start, and after each turn."""
-    yield (member := Member(folder, before))
+    yield (node := PersistentNode(folder, before))
     for src, message in TURNS:
-        hear(member, src, message)
-        yield member
+        hear(node, src, message)
+        yield node
 
 
-def test_a_node_killed_at_any_statement_has_all_that_it_acknowledged(tmp_path: Path) -> None:
-    """The turn in which it was killed is atomic, even in the middle of a snapshot."""
+def test_a_node_killed_at_any_sql_statement_keeps_what_it_acknowledged(tmp_path: Path) -> None:
+    """The interrupted turn is atomic, even in the middle of a snapshot."""
     statements: list[str] = []
-    memories = [member.memory() for member in take_turns(tmp_path / "data", statements.append)]
-    assert memories[-1] == (3, None, (3, 12), {"k0": 30})
+    states = [node.state() for node in take_turns(tmp_path / "data", statements.append)]
+    assert states[-1] == (3, None, (3, 12), {"k0": 30})
     for last in range(len(statements)):
         left, turns, folder = iter(range(last)), 0, tmp_path / str(last)
 
@@ -142,51 +142,51 @@ def test_a_node_killed_at_any_statement_has_all_that_it_acknowledged(tmp_path: P
                 raise Killed
 
         with pytest.raises(Killed):
-            for turns, _ in enumerate(take_turns(folder, kill)):  # noqa: B007 (it is used below)
+            for turns, _ in enumerate(take_turns(folder, kill)):  # noqa: B007 (used after the loop)
                 pass
-        assert Member(copied(folder)).memory() in memories[turns : turns + 2], statements[last]
+        assert PersistentNode(copied(folder)).state() in states[turns : turns + 2], statements[last]
 
 
 def test_a_restarted_node_keeps_its_vote(tmp_path: Path) -> None:
-    member = Member(tmp_path / "data")
-    assert hear(member, "n2", vote(5))["granted"]
-    member = member.restarted()
-    member.time += 10  # past leader stickiness
-    assert not hear(member, "n0", vote(5))["granted"]
-    assert hear(member, "n2", vote(5))["granted"]
+    node = PersistentNode(tmp_path / "data")
+    assert hear(node, "n2", vote(5))["granted"]
+    node = node.restarted()
+    node.time += 10  # past leader stickiness
+    assert not hear(node, "n0", vote(5))["granted"]
+    assert hear(node, "n2", vote(5))["granted"]
 
 
-def test_a_node_stores_its_state_on_any_thread(tmp_path: Path) -> None:
-    """Timers have a thread of their own."""
-    member = Member(tmp_path / "data")
-    thread = Thread(target=hear, args=[member, "n2", vote(5)])
+def test_a_node_can_save_its_state_from_any_thread(tmp_path: Path) -> None:
+    """Timers run on their own thread."""
+    node = PersistentNode(tmp_path / "data")
+    thread = Thread(target=hear, args=[node, "n2", vote(5)])
     thread.start()
     thread.join()
-    assert member.restarted().raft.term == 5
+    assert node.restarted().raft.term == 5
 
 
 def test_leader_stickiness_survives_a_restart(tmp_path: Path) -> None:
-    member = Member(tmp_path / "data")
-    hear(member, "n0", append(1, (0, 0), timeout=4.0))
-    member = member.restarted()
-    member.time += 3.9
-    assert not hear(member, "n2", vote(2))["granted"]
-    member.time += 0.2
-    assert hear(member, "n2", vote(2))["granted"]
+    node = PersistentNode(tmp_path / "data")
+    hear(node, "n0", append(1, (0, 0), timeout=4.0))
+    node = node.restarted()
+    node.time += 3.9
+    assert not hear(node, "n2", vote(2))["granted"]
+    node.time += 0.2
+    assert hear(node, "n2", vote(2))["granted"]
 
 
 def test_a_snapshot_replaces_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node that starts from it has the map and the sessions (section 8)."""
+    """A node that restarts from the snapshot has both the map and the cached replies."""
     monkeypatch.setattr(raft, "LOG_KEPT", 5500)
-    member = Member(tmp_path / "data")
-    hear(member, "n0", append(1, (0, 0), *range(1, 21)))
-    hear(member, "n0", append(1, (20, 1)))
-    member.advance(raft.TICK)
-    assert member.raft.log.base == 15
-    assert member.db.execute("SELECT min(id) FROM entry").fetchone() == (16,)
-    after = member.restarted()
-    assert after.raft.log.base == 20 and after.memory() == member.memory()
-    hear(after, "n0", append(1, (20, 1), 15))  # a copy of an earlier write
+    node = PersistentNode(tmp_path / "data")
+    hear(node, "n0", append(1, (0, 0), *range(1, 21)))
+    hear(node, "n0", append(1, (20, 1)))
+    node.advance(raft.TICK)
+    assert node.raft.log.base == 15
+    assert node.db.execute("SELECT min(id) FROM entry").fetchone() == (16,)
+    after = node.restarted()
+    assert after.raft.log.base == 20 and after.state() == node.state()
+    hear(after, "n0", append(1, (20, 1), 15))  # a duplicate of an earlier write
     hear(after, "n0", append(1, (21, 1)))
     assert after.raft.state_machine.map["k0"] == 18
 
@@ -195,11 +195,11 @@ def test_a_snapshot_replaces_entries(tmp_path: Path, monkeypatch: pytest.MonkeyP
 def test_entries_are_stored_if_the_same_turn_discards_others(
     tmp_path: Path, second: tuple[str, Body]
 ) -> None:
-    member, first = Member(tmp_path / "data"), append(1, (0, 0), 1, 2, 3, 4)
-    bodies = [member.message(type, **fields) for type, fields in (first, second)]
-    member.nodes["n1"].receive(*({"src": "n0", "dest": "n1", "body": body} for body in bodies))
-    assert member.raft.log.base or member.raft.term == 2
-    assert member.restarted().memory() == member.memory()
+    node, first = PersistentNode(tmp_path / "data"), append(1, (0, 0), 1, 2, 3, 4)
+    bodies = [node.message(type, **fields) for type, fields in (first, second)]
+    node.nodes["n1"].receive(*({"src": "n0", "dest": "n1", "body": body} for body in bodies))
+    assert node.raft.log.base or node.raft.term == 2
+    assert node.restarted().state() == node.state()
 
 
 @pytest.mark.parametrize("statement", ["REPLACE INTO entry", "REPLACE INTO state", "COMMIT"])
@@ -212,14 +212,14 @@ def test_if_the_disk_is_full_the_node_exits_and_acknowledges_nothing(
         if is_full and sql.startswith(statement):
             raise sqlite3.OperationalError("database or disk is full")
 
-    member = Member(tmp_path / "data", fail)
-    hear(member, "n0", append(1, (0, 0), 1, 2))
-    before, is_full = member.memory(), True
-    member.inbox.clear()
+    node = PersistentNode(tmp_path / "data", fail)
+    hear(node, "n0", append(1, (0, 0), 1, 2))
+    before, is_full = node.state(), True
+    node.inbox.clear()
     with pytest.raises(Ended, match=r"data/n1.db cannot be used: database or disk is full\. "):
-        hear(member, "n0", append(1, (2, 1), 3))
-    assert not member.inbox
-    assert member.restarted().memory() == before
+        hear(node, "n0", append(1, (2, 1), 3))
+    assert not node.inbox
+    assert node.restarted().state() == before
 
 
 def test_the_log_and_the_sessions_are_bounded_in_bytes(
@@ -241,7 +241,7 @@ def test_the_log_and_the_sessions_are_bounded_in_bytes(
 
 
 def start(folder: Path | str, *node_ids: str, **environment: str) -> tuple[str, str]:
-    """Runs n1 as a process that gets only its init. Returns its stdout and its stderr."""
+    """Runs n1 as a process, and sends it only init. Returns its stdout and stderr."""
     body = {"type": "init", "msg_id": 1, "node_id": "n1", "node_ids": node_ids or NODE_IDS}
     done = subprocess.run(
         [sys.executable, raft.__file__, "--data-dir", str(folder)],
@@ -255,7 +255,7 @@ def start(folder: Path | str, *node_ids: str, **environment: str) -> tuple[str, 
 
 
 def used_by_another_node(folder: Path) -> object:
-    return Member(folder)  # it lives as long as the test holds it
+    return PersistentNode(folder)  # locks the database while the test holds this reference
 
 
 def written_for_other_nodes(folder: Path) -> None:
@@ -280,7 +280,7 @@ def broken_link(folder: Path) -> None:
         (broken_link, "unable to open"),
     ],
 )
-def test_a_node_that_cannot_use_its_folder_exits_with_one_line(
+def test_an_unusable_data_dir_is_a_one_line_fatal_error(
     tmp_path: Path, make: Callable[[Path], object], problem: str
 ) -> None:
     held = make(tmp_path / "data")
@@ -291,8 +291,8 @@ def test_a_node_that_cannot_use_its_folder_exits_with_one_line(
 
 
 @pytest.mark.parametrize("folder", ["some/data", ""])
-def test_a_relative_folder_starts_where_the_command_was_typed(tmp_path: Path, folder: str) -> None:
-    """Maelstrom starts nodes in a folder of its own, and leaves PWD as it was."""
+def test_a_relative_data_dir_is_resolved_against_pwd(tmp_path: Path, folder: str) -> None:
+    """Maelstrom starts nodes in a temporary directory, but leaves $PWD unchanged."""
     start(folder, PWD=str(tmp_path))
     assert (tmp_path / folder / "n1.db").exists()
 

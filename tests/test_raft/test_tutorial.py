@@ -1,32 +1,32 @@
-"""tutorial.py, where it follows the paper and not the tutorial. rules.py has its safety rules."""
+"""Where tutorial.py departs from Maelstrom's tutorial. test_mutants.py covers its safety rules."""
 
 from __future__ import annotations
 
-from tools.why.scenario import Scene
+from tools.why.scenario import Scenario
 
 WRITE = {"type": "write", "key": 1, "value": 7, "msg_id": 50}
 
 
-def test_a_refused_candidate_does_not_delay_the_election_of_a_follower() -> None:
-    scene = Scene()
-    scene.play("cut n3, write n1, heal, cut n1")
-    deadline = scene.rafts["n2"].election_deadline
-    scene.campaign("n3")  # its log is behind
-    assert (scene.rafts["n2"].term, scene.rafts["n2"].election_deadline) == (2, deadline)
+def test_denying_a_vote_does_not_reset_the_election_deadline() -> None:
+    scenario = Scenario()
+    scenario.play("cut n3, write n1, heal, cut n1")
+    deadline = scenario.rafts["n2"].election_deadline
+    scenario.campaign("n3")  # its log is behind
+    assert (scenario.rafts["n2"].term, scenario.rafts["n2"].election_deadline) == (2, deadline)
 
 
-def test_a_repeated_request_has_no_effect_but_gets_its_answer_again() -> None:
-    scene = Scene()
+def test_a_retried_request_gets_the_cached_reply_and_has_no_effect() -> None:
+    scenario = Scenario()
     for body in WRITE, WRITE | {"value": 8, "msg_id": 51}, WRITE:
-        msg_id = scene.request("n1", body, "c9")
-        scene.deliver()
-        assert scene.answer(msg_id) == {"type": "write_ok"}
-    assert scene.rafts["n1"].state_machine.map == {1: 8}
+        msg_id = scenario.request("n1", body, "c9")
+        scenario.deliver()
+        assert scenario.answer(msg_id) == {"type": "write_ok"}
+    assert scenario.rafts["n1"].state_machine.map == {1: 8}
 
 
-def test_a_former_leader_does_not_say_that_a_forwarded_request_has_failed() -> None:
-    """The request may be the copy of one that is in the log."""
-    scene = Scene()
-    scene.play("elect n2")
-    scene.request("n1", WRITE, "n3")
-    assert [(sent["dest"], sent["body"].get("code")) for sent in scene.mail] == [("n3", 0)]
+def test_a_deposed_leader_rejects_forwarded_requests_with_an_indefinite_error() -> None:
+    """The request may be a duplicate of one that is already in the log."""
+    scenario = Scenario()
+    scenario.play("elect n2")
+    scenario.request("n1", WRITE, "n3")
+    assert [(sent["dest"], sent["body"].get("code")) for sent in scenario.mail] == [("n3", 0)]

@@ -1,1 +1,1 @@
-"""Tests of tests/tools."""
+"""Tests for tests/tools."""

@@ -1,4 +1,4 @@
-"""`make bench`: a smoke test. It does not look at the figures."""
+"""A smoke test for `make bench`. It does not assert any timings."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def test_the_benchmark_prints_a_row_of_figures(tmp_path: Path) -> None:
-    words = ["--nodes", "2", "--clients", "4", "--seconds", "0.2", "--data-dir", str(tmp_path)]
-    command = [sys.executable, "-m", "tools.bench", *words]
+def test_the_benchmark_prints_a_row_of_results(tmp_path: Path) -> None:
+    args = ["--nodes", "2", "--clients", "4", "--seconds", "0.2", "--data-dir", str(tmp_path)]
+    command = [sys.executable, "-m", "tools.bench", *args]
     env = {**os.environ, "PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}"}
     done = subprocess.run(command, capture_output=True, text=True, env=env)
     assert done.returncode == 0, done.stderr
-    name, *figures = done.stdout.splitlines()[1].split()
-    assert name == "raft.py" and len(figures) == 4
-    assert all(float(figure.replace(",", "")) > 0 for figure in figures)
+    name, *values = done.stdout.splitlines()[1].split()
+    assert name == "raft.py" and len(values) == 4
+    assert all(float(value.replace(",", "")) > 0 for value in values)

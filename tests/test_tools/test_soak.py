@@ -1,4 +1,4 @@
-"""The soak: a mutant is found, the printed command repeats it, and Ctrl-C ends all workers."""
+"""Tests for `make soak`, which run it as a subprocess."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnab
 MAJORITY = "node_count // 2 + 1"
 
 
-def soak(folder: Path, *words: object) -> subprocess.Popen[str]:
+def soak(folder: Path, *args: object) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-m", "tools.soak", "--workers", "2", *map(str, words)],
+        [sys.executable, "-m", "tools.soak", "--workers", "2", *map(str, args)],
         cwd=folder,
         env={**ENVIRONMENT, "PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}"},
         stdout=subprocess.PIPE,
@@ -31,14 +31,16 @@ def soak(folder: Path, *words: object) -> subprocess.Popen[str]:
 
 @pytest.fixture
 def mutant(tmp_path: Path) -> Path:
-    """A raft.py with a majority that is one short."""
+    """A copy of raft.py whose majority is one node too small."""
     text = (ROOT / "raft.py").read_text()
     assert text.count(MAJORITY) == 1
     mutant = text.replace(MAJORITY, "max(1, node_count // 2)")
     return runnable(tmp_path / "mutant.py", mutant)
 
 
-def test_a_mutant_is_found_and_the_printed_command_repeats_it(tmp_path: Path, mutant: Path) -> None:
+def test_a_mutant_is_caught_and_the_printed_command_reproduces_it(
+    tmp_path: Path, mutant: Path
+) -> None:
     process = soak(tmp_path, "--bin", mutant, "--first", 6, "--seeds", 2)
     out, _ = process.communicate()
     assert process.returncode == 1, out
@@ -55,11 +57,11 @@ def test_dask_workers_run_the_seeds_even_if_one_of_them_is_killed(
     with LocalCluster(  # type: ignore[no-untyped-call]
         n_workers=2, threads_per_worker=1, dashboard_address=None
     ) as cluster:
-        words = "--bin", ROOT / "raft.py", "--first", 4, "--seeds", 4
-        begun = soak(tmp_path, *words, "--dask", cluster.scheduler_address)
+        args = "--bin", ROOT / "raft.py", "--first", 4, "--seeds", 4
+        process = soak(tmp_path, *args, "--dask", cluster.scheduler_address)
         os.kill(next(iter(cluster.workers.values())).pid, signal.SIGKILL)
-        out, _ = begun.communicate()
-    assert begun.returncode == 0 and "4 of 4 seeds" in out, out
+        out, _ = process.communicate()
+    assert process.returncode == 0 and "4 of 4 seeds" in out, out
 
 
 def test_a_soak_without_snapshots_or_recoveries_fails(tmp_path: Path) -> None:
@@ -69,10 +71,10 @@ def test_a_soak_without_snapshots_or_recoveries_fails(tmp_path: Path) -> None:
     assert process.returncode == 1 and "No seed failed.\n0 snapshots installed" in out
 
 
-def test_ctrl_c_ends_all_workers(tmp_path: Path, mutant: Path) -> None:
-    begun = soak(tmp_path, "--bin", mutant, "--first", 6, "--seeds", 10_000)
-    assert begun.stdout and begun.stdout.readline()  # a seed that has failed, or the progress
-    begun.send_signal(signal.SIGINT)
-    out, _ = begun.communicate()  # the workers hold its stdout open, so they have ended, too
-    assert begun.returncode == 130, out
+def test_ctrl_c_stops_all_workers(tmp_path: Path, mutant: Path) -> None:
+    process = soak(tmp_path, "--bin", mutant, "--first", 6, "--seeds", 10_000)
+    assert process.stdout and process.stdout.readline()  # wait for a failure or a progress line
+    process.send_signal(signal.SIGINT)
+    out, _ = process.communicate()  # returns only once the workers have closed stdout too
+    assert process.returncode == 130, out
     assert "Stopped by SIGINT" in out and "Traceback" not in out

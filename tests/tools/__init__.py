@@ -1,1 +1,1 @@
-"""Development tools: the soak, the benchmark, the pages of `make why`, and scripted clusters."""
+"""Development tools: the soak test, the benchmark, `make why`, and in-process clusters."""

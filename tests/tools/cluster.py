@@ -1,19 +1,22 @@
-"""Nodes of raft.py in a `World`: a `Cluster`, or a `Single` node whose peers the test plays."""
+"""Raft in a `World`: a whole `Cluster`, or a `Single` node whose peers the test impersonates."""
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from node import Body
 from raft import Echo, Entry, Map, OutgoingSnapshot, Raft, Request, Sessions, Storage, parse_request
-from tools.world import World
+from tools.world import InProcessNode, World
 
 READ = {"type": "read", "key": 1}
 WRITE_OK = {"type": "write_ok"}
-CLUSTER_ID = [7, True]  # of the peers of a `Single` node
+CLUSTER_ID = [7, True]  # the committed id that the peers of a `Single` node report
+
+ServerT = TypeVar("ServerT")
 
 
 def write(value: Any, key: Any = 1) -> Body:
@@ -21,12 +24,12 @@ def write(value: Any, key: Any = 1) -> Body:
 
 
 def request(body: Body, msg_id: int = 1) -> Request:
-    """Returns a request of the client c1, as nodes forward and log it."""
+    """Returns a request from client c1, in the form that nodes forward and log."""
     return parse_request({"src": "c1", "body": {"msg_id": msg_id, **body}})
 
 
 def entries(*terms: int) -> list[Entry]:
-    """Returns no-ops of these terms."""
+    """Returns one no-op entry for each of these terms."""
     return [Entry(term) for term in terms]
 
 
@@ -36,7 +39,7 @@ def terms(raft: Raft) -> list[int]:
 
 
 def chunks(index: int, term: int, items: dict[Any, Any], round: int = 1) -> list[Body]:
-    """Returns the chunks of a snapshot of these items, taken after this entry."""
+    """Returns the chunks of a snapshot that holds `items` and ends at this index and term."""
     reader = OutgoingSnapshot([term, round], index, term, Map(items), Sessions())
     result = [reader.chunk]
     while reader.advance():
@@ -44,10 +47,63 @@ def chunks(index: int, term: int, items: dict[Any, Any], round: int = 1) -> list
     return result
 
 
-class Cluster(World):
-    """The nodes n0, n1 and so on. Once messages are delivered, n0 leads term 1.
+class BaseCluster(World, Generic[ServerT]):
+    """A fixed set of Raft servers that can be started, killed and partitioned.
 
-    They keep their state in `folder`, if there is one. Only the `real` ones run; by default all.
+    Subclasses choose the Raft implementation by defining `make_server`.
+    """
+
+    def __init__(self, ids: list[str]) -> None:
+        super().__init__()
+        self.ids = ids
+        self.rafts: dict[str, ServerT] = {}  # the running servers
+        self.cuts: set[frozenset[str]] = set()  # pairs of nodes that cannot reach each other
+        self.lost = lambda message: self.is_cut(message["src"], message["dest"])
+
+    def make_server(self, node_id: str, node: InProcessNode) -> ServerT:
+        """Creates the server for a node that has not been initialized yet."""
+        raise NotImplementedError
+
+    def start(self, *node_ids: str) -> None:
+        """Starts these nodes, or restarts them if they are running."""
+        for node_id in node_ids:
+            self.close(node_id)
+            self.rafts[node_id] = self.add(node_id, partial(self.make_server, node_id))
+        for node_id in node_ids:
+            self.request(node_id, {"type": "init", "node_id": node_id, "node_ids": self.ids}, "c0")
+
+    def kill(self, *node_ids: str) -> None:
+        """Stops these nodes, and drops the messages in flight to and from them."""
+        for node_id in node_ids:
+            self.close(node_id)
+            del self.rafts[node_id], self.nodes[node_id]
+        self.mail = deque(m for m in self.mail if {m["src"], m["dest"]}.isdisjoint(node_ids))
+
+    def close(self, node_id: str) -> None:
+        """Closes a node's database, if it has one."""
+        storage = getattr(self.rafts.get(node_id), "storage", None)
+        if storage and storage.db:
+            storage.db.close()
+
+    def cut(self, node_id: str, *others: str) -> None:
+        """Cuts the links between a node and these others (by default, all of its peers)."""
+        self.cuts |= {frozenset((node_id, other)) for other in others or self.peers(node_id)}
+
+    def heal(self) -> None:
+        """Restores all links."""
+        self.cuts.clear()
+
+    def is_cut(self, node_id: str, other: str) -> bool:
+        return frozenset((node_id, other)) in self.cuts
+
+    def peers(self, node_id: str) -> list[str]:
+        return [other for other in self.ids if other != node_id]
+
+
+class Cluster(BaseCluster[Raft]):
+    """Nodes n0, n1, ... running raft.py. Once messages are delivered, n0 is leader of term 1.
+
+    Nodes persist their state in `folder`, if given. If `real` is given, only those nodes start.
     """
 
     def __init__(
@@ -58,51 +114,30 @@ class Cluster(World):
         seed: int = 1,
         lease_reads: bool = False,
     ) -> None:
-        super().__init__()
+        super().__init__([f"n{number}" for number in range(size)])
         self.folder, self.seed, self.lease_reads = folder, seed, lease_reads
-        self.ids = [f"n{number}" for number in range(size)]
-        self.rafts: dict[str, Raft] = {}
-        self.cuts: set[frozenset[str]] = set()  # pairs of nodes that cannot hear each other
-        self.lost = lambda message: frozenset((message["src"], message["dest"])) in self.cuts
         self.start(*(real or self.ids))
 
-    def start(self, *node_ids: str) -> None:
-        """Starts these nodes, after killing those that are running."""
-        for node_id in node_ids:
-            self.close(node_id)
-            storage = Storage(str(self.folder)) if self.folder else None
-            make = partial(Raft, storage=storage, lease_reads=self.lease_reads)
-            self.rafts[node_id] = self.add(node_id, make)
-            self.nodes[node_id].random.seed(f"{self.seed} {node_id} {self._lives[node_id]}")
-        for node_id in node_ids:
-            self.request(node_id, {"type": "init", "node_id": node_id, "node_ids": self.ids})
-
-    def close(self, node_id: str) -> None:
-        """Closes a node's database, if it has one."""
-        storage = self.rafts[node_id].storage if node_id in self.rafts else None
-        if storage and storage.db:
-            storage.db.close()
+    def make_server(self, node_id: str, node: InProcessNode) -> Raft:
+        node.random.seed(f"{self.seed} {node_id} {self._incarnations[node_id]}")
+        return Raft(node, Storage(str(self.folder)) if self.folder else None, self.lease_reads)
 
     def wipe(self, *node_ids: str) -> None:
-        """Restarts these nodes without their files."""
+        """Deletes the files of these nodes, and restarts them."""
         for node_id in node_ids:
             self.close(node_id)
             for path in self.folder.glob(f"{node_id}.*") if self.folder else ():
                 path.unlink()
         self.start(*node_ids)
 
-    def cut(self, node_id: str, *others: str) -> None:
-        """Cuts the links between a node and these others; by default all others."""
-        self.cuts |= {frozenset((node_id, other)) for other in others or self.ids}
-
     def leader(self) -> str:
-        """Returns the leader of the latest term; "" if it has none."""
+        """Returns the leader of the latest term, or "" if that term has no leader."""
         term = max(raft.term for raft in self.rafts.values())
         leaders = (id for id, raft in self.rafts.items() if raft.leadership and raft.term == term)
         return next(leaders, "")
 
     def ask(self, node_id: str, body: Body, seconds: float = 1) -> Body:
-        """Sends a client's request, and advances time until its reply arrives."""
+        """Sends a client request, runs until the reply arrives, and returns its body."""
         msg_id = self.request(node_id, body)
         reply: Body = self.until(lambda: self.answer(msg_id), seconds)
         return reply
@@ -117,9 +152,10 @@ class Cluster(World):
 
 
 class Single(Cluster):
-    """One node, whose peers the test plays. n0 starts by asking for pre-votes.
+    """One real node, whose peers the test impersonates.
 
-    Unless it `is_blank`, the node skips the probes of a new cluster.
+    Unless `is_blank` is set, the node skips the probes that a new cluster starts with. If it is
+    n0, it then requests pre-votes at once.
     """
 
     def __init__(
@@ -143,17 +179,17 @@ class Single(Cluster):
         return self.rafts[self.node_id]
 
     def message(self, type: str, /, **fields: Any) -> Body:
-        """Returns the body of a peer's message, with typical values for the missing fields.
+        """Returns the body of a peer's message, with defaults for any fields that are not given.
 
-        A reply echoes the node's latest message, unless `nonce`, `leader_term`, `round` or
-        `sent_at` say otherwise.
+        A reply echoes the node's latest request. Pass `nonce`, `leader_term`, `round` or `sent_at`
+        to override parts of the echo.
         """
         raft, sent_at = self.raft, fields.pop("sent_at", self.time)
         round = fields.pop("round", raft.leadership.round - 1 if raft.leadership else 1)
         nonce, term = fields.pop("nonce", raft.nonce), fields.pop("leader_term", raft.term)
         echo = Echo(nonce, term, round, sent_at)
         vote = {"pre_vote": False, "cluster": [0, False]}
-        typical: dict[str, Body] = {
+        defaults: dict[str, Body] = {
             "request_vote": {**vote, "last_log_index": 0, "last_log_term": 0},
             "request_vote_res": {**vote, "granted": True},
             "append_entries": {
@@ -176,16 +212,16 @@ class Single(Cluster):
         }
         cluster = raft.cluster if raft.cluster.id else CLUSTER_ID
         header = {"type": type, "term": raft.term, "cluster": cluster, "echo": echo}
-        return header | typical.get(type, {}) | fields
+        return header | defaults.get(type, {}) | fields
 
     def hear(self, peer: str, type: str, /, **fields: Any) -> Body:
-        """Delivers a peer's message. Returns the node's last message to that peer; {} if none."""
+        """Delivers a message from a peer. Returns the node's last message to it, or {}."""
         body = self.message(type, **fields)
         self.nodes[self.node_id].receive({"src": peer, "dest": self.node_id, "body": body})
         return [{}, *self.messages_to(peer)][-1]
 
     def forward(self, peer: str, body: Body, **fields: Any) -> int:
-        """Delivers a client's request that this peer has received. Returns its msg_id."""
+        """Delivers a client request as if this peer had forwarded it. Returns its msg_id."""
         self._msg_id += 1
         self.hear(peer, "forward", requests=[request(body, self._msg_id)], **fields)
         return self._msg_id
@@ -194,7 +230,7 @@ class Single(Cluster):
         return [message["body"] for message in self.inbox if message["dest"] == peer]
 
     def elect(self, *voters: str) -> None:
-        """Lets the node campaign, and gives it the votes of these peers."""
+        """Waits for the node to campaign, and grants it these peers' pre-votes and votes."""
         self.until(lambda: self.raft.role != "follower")
         for pre_vote in (True, False):
             for voter in voters:

@@ -1,11 +1,11 @@
-"""`make soak SEEDS=10000`: simulates many seeds, on all cores.
+"""`make soak SEEDS=10000`: runs one simulated test per seed, on all cores.
 
-Each failure is printed with the command that repeats it. Exit status: 0 if all seeds passed, 1 if
-a seed failed, or if no node of raft.py installed a snapshot or recovered; 130 after Ctrl-C.
+Each failure is printed with a command that reproduces it. The exit status is 0 if all seeds
+passed, and 130 after Ctrl-C. It is 1 if a seed failed, or if the runs of raft.py never exercised
+snapshot installation or recovery.
 
-A seed selects a *shape*: options of a run that expose one kind of bug. Completely random options
-rarely produce the order of events that a bug needs, so in most shapes faults hit one part of the
-protocol.
+Uniformly random options rarely produce the sequence of events that triggers a bug. So each seed
+picks a profile: a family of options that aims the faults at one part of the protocol.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ from workbench.search import workers
 from workbench.search.failure import failure_of
 from workbench.search.workers import Background
 
-# Options of the runs. One of the words between | is chosen, and a word before ? half of the time.
-SHAPES = {
+# Templates for the command line: a|b picks one alternative, and a? is included half of the time.
+PROFILES = {
     "anything": """--node-count 1|2|3|4|5|7 --rate 10|50|100|300 --time-limit 5|10
         --latency 0|1|10|50|100 --nemesis partition?,loss?,duplicate?,pause?,clock?
         --nemesis-interval 0.3|0.8|2|5 --loss 0.01|0.05|0.2 --duplicate 0.01|0.05|0.2""",
@@ -57,76 +57,76 @@ SHAPES = {
     "dedup": """--node-count 2|3|3|5 --rate 200|500 --time-limit 10 --latency 5|10|20|50
         --nemesis partition,loss,duplicate --nemesis-interval 0.5|0.7|1
         --partition-kinds one,majority,one-way --loss 0.1|0.2|0.3 --duplicate 0.03|0.2""",
-    # Nodes continue with outdated state.
+    # Paused nodes resume with stale state.
     "pauses": """--node-count 1|3|3|5|7 --concurrency 2n|4n --rate 50|200 --time-limit 10
         --latency 0|1|10|100 --nemesis pause,partition?,clock?,loss?
         --nemesis-interval 0.3|1|2|4""",
-    # Faults come from the beginning.
+    # Faults hit while the cluster is still starting.
     "starts": """--node-count 1|2|3|4|5|7 --rate 50|300 --time-limit 2|4 --latency 0|10|100|300
         --nemesis partition?,loss?,duplicate?,pause?,clock? --nemesis-interval 0.1|0.5|2
         --loss 0.05|0.2|0.4""",
-    # Nodes are killed at any step, and restart with the state on their disks.
+    # Nodes are killed at arbitrary points, and restart from their files.
     "crashes": """--node-count 1|2|3|3|5 --rate 50|200 --time-limit 10 --latency 0|1|10|50
         --nemesis kill,partition?,loss?,duplicate?,pause?,clock? --nemesis-interval 0.3|0.7|2
         --kill-targets one|all|one,minority,majority,all --loss 0.01|0.2 --duplicate 0.01|0.2""",
-    # Nodes restart with damaged files or none, and recover while other faults strike.
+    # Nodes restart with damaged or missing files, and recover during other faults.
     "corruption": """--node-count 3|3|4|5|7 --rate 50|100 --time-limit 15 --latency 0|1|10|50
         --nemesis corrupt,kill?,partition?,loss?,duplicate?,pause?,clock?
         --nemesis-interval 0.2|0.5|1 --loss 0.01|0.2 --duplicate 0.01|0.2""",
 }
-ALWAYS = """--simulate --strict -w lin-kv|lin-kv|txn-list-append|txn-rw-register --concurrency 2n
+COMMON = """--simulate --strict -w lin-kv|lin-kv|txn-list-append|txn-rw-register --concurrency 2n
     --key-count 2|5|10 --max-txn-length 1|4|8 --max-writes-per-key 16|100 --independent-delivery?
     --latency-dist constant|uniform|exponential --uneven?
     --partition-kinds one|majority|one,majority?,majorities-ring?,one-way?,one-link?"""
-# Constants of raft.py. With its own, a short run would send no snapshot and evict no session.
-SMALL = "--constants " + "|".join(
+# With raft.py's default limits, a short run would never send a snapshot or evict a cached reply.
+SMALL_LIMITS = "--constants " + "|".join(
     [
         "MESSAGE_SIZE=1?,LOG_KEPT=0?,CHUNK_SIZE=300?,SESSION_WINDOW=3000?",
         "MESSAGE_SIZE=10000?,LOG_KEPT=20000?,CHUNK_SIZE=5000?,SESSION_WINDOW=30000?",
     ]
 )
 # A lease is safe only if clocks run at about the same speed.
-READS = "--max-clock-rate 10", "--max-clock-rate 10", "-- --lease-reads"
-# Lines in the logs of raft.py. A soak that has none of one kind has not tested that code.
+READ_MODES = "--max-clock-rate 10", "--max-clock-rate 10", "-- --lease-reads"
+# Log lines that show which parts of raft.py ran. The soak fails if one of them never appears.
 COVERAGE = {"snapshots installed": "installed a snapshot", "recoveries": "recovered from its peers"}
 
 
-def shape(seed: int) -> str:
-    """Returns the name of the seed's shape."""
-    return [*SHAPES][seed % len(SHAPES)]
+def profile(seed: int) -> str:
+    """Returns the name of the seed's profile."""
+    return [*PROFILES][seed % len(PROFILES)]
 
 
 def is_raft_py(binary: str) -> bool:
-    """Whether a program is raft.py or a variant of it, and so has its options and constants."""
+    """Whether a program is raft.py or a mutant of it, and so has its flags and constants."""
     return Path(binary).is_file() and b"--lease-reads" in Path(binary).read_bytes()
 
 
-def words(seed: int, binary: str) -> list[str]:
-    """Returns the arguments of `./maelstrom test` that run this seed."""
+def arguments(seed: int, binary: str) -> list[str]:
+    """Returns the `./maelstrom test` arguments for this seed."""
     rng = seeded_rng(seed, "shape")
-    extras = f"{SMALL} {rng.choice(READS)}" if is_raft_py(binary) else ""
+    extras = f"{SMALL_LIMITS} {rng.choice(READ_MODES)}" if is_raft_py(binary) else ""
     argv = ["--bin", binary, "--seed", str(seed)]
-    for word in f"{ALWAYS} {SHAPES[shape(seed)]} {extras}".split():
-        parts = rng.choice(word.split("|")).split(",")
+    for template in f"{COMMON} {PROFILES[profile(seed)]} {extras}".split():
+        parts = rng.choice(template.split("|")).split(",")
         chosen = [part for part in parts if part[-1] != "?" or rng.random() < 0.5]
-        if chosen or not word.startswith("--"):
+        if chosen or not template.startswith("--"):
             argv.append(",".join(chosen).replace("?", ""))
     return argv
 
 
 class Outcome(NamedTuple):
-    """The outcome of a seed."""
+    """The result of running one seed."""
 
     seed: int
     operations: int = 0
     served: int = 0  # operations that were ok or rejected
-    kind: str = ""  # kind of failure; "" if the seed passed
-    why: str = ""  # description of the failure, perhaps of several lines
-    coverage: dict[str, int] = {}  # noqa: RUF012 (never changed); counts by the keys of COVERAGE
+    kind: str = ""  # the class of failure, or "" if the seed passed
+    description: str = ""  # may span several lines
+    coverage: dict[str, int] = {}  # noqa: RUF012 (never mutated); a count per key of COVERAGE
 
 
 def simulate(options: Options) -> Outcome:
-    """Runs a simulated test and judges it."""
+    """Runs and checks one simulated test."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         run = Record(options, folder)
@@ -149,15 +149,15 @@ def simulate(options: Options) -> Outcome:
 
 
 def run_seed(binary: str, seed: int) -> Outcome:
-    """Runs a seed. An exception of the bench is an outcome, too."""
+    """Runs one seed. An exception in the workbench is reported as a failure of that seed."""
     try:
-        return simulate(command_line.parse(words(seed, binary)))
+        return simulate(command_line.parse(arguments(seed, binary)))
     except Exception:
-        return Outcome(seed, kind="bug in the bench", why=traceback.format_exc())
+        return Outcome(seed, kind="bug in the workbench", description=traceback.format_exc())
 
 
-def run_apart(binary: str, seed: int) -> Outcome:
-    """Runs a seed in a process of its own: only a main thread gets signals, and Dask has none."""
+def run_in_subprocess(binary: str, seed: int) -> Outcome:
+    """Runs one seed in a subprocess. A run needs signals, which Dask's threads cannot handle."""
     code = (
         f"import json; from tools import soak; print(json.dumps(soak.run_seed({binary!r}, {seed})))"
     )
@@ -165,19 +165,19 @@ def run_apart(binary: str, seed: int) -> Outcome:
     return Outcome(*json.loads(done.stdout))
 
 
-def on_dask(address: str) -> Executor:
-    """Returns an executor whose workers may be on other machines; exits if it cannot be had."""
+def dask_executor(address: str) -> Executor:
+    """Returns an executor for the Dask scheduler at `address`. Exits if it cannot connect."""
     try:
         executor: Executor = import_module("distributed").Client(address).get_executor()
     except (ImportError, OSError, ValueError) as error:
-        sys.exit(f"soak: --dask {address}: {error}; it needs `pip install distributed`")
+        sys.exit(f"soak: --dask {address}: {error} (--dask requires `pip install distributed`)")
     return executor
 
 
 def main(argv: list[str]) -> int:
-    """Runs the seeds; returns the exit status."""
-    p = Parser(prog="soak", description=__doc__, allow_abbrev=False)
-    add = p.add_argument
+    """Runs the seeds, and returns the exit status."""
+    parser = Parser(prog="soak", description=__doc__, allow_abbrev=False)
+    add = parser.add_argument
     add(
         "--seeds",
         type=count,
@@ -198,57 +198,57 @@ def main(argv: list[str]) -> int:
         type=count,
         default=0,
         metavar="N",
-        help="number of processes; default: one for each core",
+        help="number of processes; default: one per core",
     )
     add(
         "--dask",
         default="",
         metavar="ADDRESS",
-        help="use the workers of a Dask scheduler, such as tcp://host:8786; they must have been "
-        "started in a folder like this one, with PYTHONPATH=.:tests",
+        help="run on the Dask cluster at this address, such as tcp://host:8786; start its workers "
+        "in a clone of this repository, with PYTHONPATH=.:tests",
     )
-    given = p.parse_args(argv)
-    command_line.parse(words(given.first, given.bin))  # exits if the binary does not exist
-    console, failed = Console(), Counter[str]()  # failed seeds by kind of failure
+    args = parser.parse_args(argv)
+    command_line.parse(arguments(args.first, args.bin))  # exits if the binary does not exist
+    console, failed = Console(), Counter[str]()  # counts by class of failure
     coverage = Counter(dict.fromkeys(COVERAGE, 0))
-    ran = operations = served = stopped = 0
+    ran = operations = served = exit_status = 0
     start = shown = time.monotonic()
 
     def work(pipe: Connection) -> None:
-        with on_dask(given.dask) if given.dask else workers.start(given.workers) as executor:
-            run = run_apart if given.dask else run_seed
-            seeds = range(given.first, given.first + given.seeds)
-            for result in executor.map(partial(run, given.bin), seeds):
+        with dask_executor(args.dask) if args.dask else workers.start(args.workers) as executor:
+            run = run_in_subprocess if args.dask else run_seed
+            seeds = range(args.first, args.first + args.seeds)
+            for result in executor.map(partial(run, args.bin), seeds):
                 pipe.send(result)
 
     def progress() -> str:
         pace = 60 * ran / max(time.monotonic() - start, 0.001)
-        share = served / max(operations, 1)  # a small one tells of runs in which little is tested
+        share = served / max(operations, 1)  # if this is low, the runs test little
         done = f"{operations:,} operations, {share:.1%} served"
-        return f"{ran:,} of {given.seeds:,} seeds, {pace:,.0f} a minute, {done}"
+        return f"{ran:,} of {args.seeds:,} seeds, {pace:,.0f} per minute, {done}"
 
     background = Background(work)
     try:
         with interruptible():
-            while ran < given.seeds:
+            while ran < args.seeds:
                 result = background.pipe.recv()
                 ran, operations = ran + 1, operations + result.operations
                 served += result.served
                 coverage.update(result.coverage)
                 if result.kind:
                     failed[result.kind] += 1
-                    command = shlex.join(["./maelstrom", "test", *words(result.seed, given.bin)])
-                    name = f"seed {result.seed} ({shape(result.seed)})"
-                    console.print(f"{name}: {result.why}\n    {command}", RED)
+                    command = shlex.join(["./maelstrom", "test", *arguments(result.seed, args.bin)])
+                    name = f"seed {result.seed} ({profile(result.seed)})"
+                    console.print(f"{name}: {result.description}\n    {command}", RED)
                     console.flush()
                 if time.monotonic() - shown >= console.progress_interval:
                     shown = time.monotonic()
                     console.progress(progress())
     except Interrupted as interrupt:
         console.print(f"Stopped by {interrupt}")
-        stopped = 130
-    except EOFError:  # the workers have told why
-        stopped = CRASH_STATUS
+        exit_status = 130
+    except EOFError:  # the workers have already printed the error
+        exit_status = CRASH_STATUS
     background.end()
     console.progress("")
     console.print(progress())
@@ -257,13 +257,13 @@ def main(argv: list[str]) -> int:
     if ran and not failed:
         console.print("No seed failed.")
     is_covered = True
-    if is_raft_py(given.bin):
+    if is_raft_py(args.bin):
         console.print(", ".join(f"{total:,} {name}" for name, total in coverage.items()))
         if not (is_covered := all(coverage.values())):
-            console.print("The soak fails, because a count is 0. Try more seeds.", RED)
+            console.print("Incomplete coverage: a count above is 0. Try more seeds.", RED)
     console.flush()
     console.close()
-    return stopped or int(bool(failed) or not is_covered)
+    return exit_status or int(bool(failed) or not is_covered)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Runs nodes on node.py inside a test's process, on a clock that the test advances.
+"""Runs nodes built on node.py inside the test process, on a virtual clock.
 
     def test_a_message_reaches_the_other_node():
         world = World()
@@ -9,8 +9,8 @@
         world.advance(1)
         assert world.call("n2", {"type": "read"}) == {"type": "read_ok", "value": [7]}
 
-Nothing happens by itself, and nothing waits: there are no processes, threads or sleeps. So a test
-decides which messages arrive, and when.
+There are no processes or real timers, so nothing happens until the test asks for it. The test
+decides which messages are delivered, and when.
 """
 
 from __future__ import annotations
@@ -31,20 +31,20 @@ from workbench.run.program import THREAD_STAND_INS, StandIns
 from workbench.run.services import Services, reply_of
 from workbench.run.virtual_node import VirtualNode
 
-MOST_TURNS = 100_000  # turns of all nodes at one time; nodes that take more would never rest
+MAX_TURNS = 100_000  # across all nodes while the clock stands still; more means a livelock
 
 
 class InProcessNode(VirtualNode):
-    """A node whose clock, random generator and output belong to the test."""
+    """A node whose clock, random generator and output are controlled by a `World`."""
 
-    def __init__(self, world: World, life: int = 0) -> None:
+    def __init__(self, world: World, incarnation: int = 0) -> None:
         self.world = world
         self.log_lines: list[str] = []
         self.turns = 0
-        self.skew = 0.0  # seconds; how far its clock is ahead of the world's
+        self.skew = 0.0  # seconds by which its clock is ahead of the world's
         super().__init__(
             lambda: world.time + self.skew,
-            random.Random(7 + life),
+            random.Random(7 + incarnation),
             lambda line: world.sent(self, json.loads(line)),
             self.log_lines.append,
         )
@@ -60,39 +60,43 @@ class InProcessNode(VirtualNode):
 
     @property
     def next_due(self) -> float:
-        """Time of the node's next timer, on the world's clock."""
-        return self.due - self.skew + (1e-9 if self.skew else 0)  # never early by a rounding error
+        """When the node's next timer is due, on the world's clock."""
+        # Round up, so that the timer really is due on the node's skewed clock.
+        return self.due - self.skew + (1e-9 if self.skew else 0)
 
 
 class World:
     """Nodes, their clients, Maelstrom's services, and the messages between them.
 
-    - `run` or `add` makes the nodes, then `init` sends each its init.
-    - `call` sends a client's request that must be answered at once. `request` and `answer` are for
-      requests that take messages or time.
-    - `deliver` delivers the messages between nodes, `step` only the first of them. `advance` and
-      `until` also let time pass.
-    - Messages for which `lost(message)` is true are dropped. Replace this attribute to cut links.
+    - `run` or `add` creates a node, and `init` initializes the nodes.
+    - `call` sends a client request and expects an immediate reply. If the reply needs other
+      messages or a timer, use `request`, and collect the reply later with `answer`.
+    - `deliver` delivers all messages in flight, and `step` only the oldest. `advance` and `until`
+      also move the clock.
 
-    Attributes: `time` in seconds, `nodes` by id, `mail` (the messages in flight between nodes and
-    to and from services) and `inbox` (those to clients). A test may delay, repeat or reorder the
-    messages in `mail`. A node's `log_lines` are its log, with the traceback of each handler that
-    failed.
+    Attributes:
+        time: the virtual clock, in seconds.
+        nodes: the nodes by id. A node's `log_lines` include the tracebacks of failed handlers.
+        mail: messages in flight between nodes and services, oldest first. A test may delay,
+            duplicate or reorder them.
+        inbox: messages sent to clients.
+        lost: a predicate that selects the messages to drop. Replace it to partition the network.
     """
 
     def __init__(self) -> None:
         self.time = 0.0
         self.nodes: dict[str, InProcessNode] = {}
         self.services = Services(random.Random(7))
-        self.mail: deque[Message] = deque()  # messages in flight, in the order of sending
-        self.inbox: list[Message] = []  # messages to clients
+        self.mail: deque[Message] = deque()
+        self.inbox: list[Message] = []
         self.ready: list[str] = []  # the sender of each init_ok
         self.lost: Callable[[Message], bool] = lambda message: False
         self._msg_id = 0
-        self._counted_at, self._turns = 0.0, 0  # number of turns of all nodes at that time
-        self._lives: dict[str, int] = {}
+        self._counted_at, self._turns = 0.0, 0  # a time, and the turns taken at that time
+        self._incarnations: dict[str, int] = {}
 
     def sent(self, node: InProcessNode, message: Message) -> None:
+        """Routes a message that a node has sent."""
         assert message.keys() == {"src", "dest", "body"} and message["src"] == node.node_id
         if message["body"]["type"] == "init_ok":
             self.ready.append(node.node_id)
@@ -101,77 +105,73 @@ class World:
         (self.mail if is_server else self.inbox).append(message)
 
     def count_turn(self, node: InProcessNode, *work: object) -> None:
-        """Counts a turn for some work, or for timers. AssertionError if the nodes never rest."""
+        """Counts a turn that handles `work`, or else timers. Fails the test on a livelock."""
         if self._counted_at != self.time:
             self._counted_at, self._turns = self.time, 0
         self._turns += 1
-        assert self._turns <= MOST_TURNS, (
-            f"the nodes took {MOST_TURNS:,} turns while time stood still at {self.time:g} s: a "
-            "node must not pass on the same message again and again, and the period of a timer "
-            f"must be more than 0. Now {node.node_id} handles {work[0] if work else 'its timers'}"
+        assert self._turns <= MAX_TURNS, (
+            f"livelock: the nodes took {MAX_TURNS:,} turns without the clock advancing past "
+            f"{self.time:g} s. Look for a message that is forwarded in a loop, or a timer with a "
+            f"period of 0. {node.node_id} was handling {work[0] if work else 'its timers'}"
         )
 
     def run(self, node_id: str, program: Path | str, *args: str) -> None:
-        """Makes a node of an unchanged Python program on node.py, with these arguments.
+        """Creates a node by running an unmodified node.py program with these arguments.
 
-        The program must take the time from node.now() and random numbers from node.random. An
-        existing node of that name is killed, as by `add`.
+        The program must use node.now() for the time and node.random for random numbers. As with
+        `add`, this replaces any existing node with that id.
 
-        Errors of the program are raised here. ValueError if it does not call its node's main().
+        Exceptions from the program propagate. Raises ValueError if it never calls main().
         """
-        world, life = self, self._next_life(node_id)
+        world, incarnation = self, self._next_incarnation(node_id)
         instances: list[InProcessNode] = []
 
         class ProgramNode(InProcessNode):
             def __init__(self) -> None:
-                super().__init__(world, life)
+                super().__init__(world, incarnation)
                 instances.append(self)
 
         with StandIns([str(program), *args], (node_module, "Node", ProgramNode), *THREAD_STAND_INS):
             names = runpy.run_path(str(program), run_name="__main__")
         if names.get("time") is time:
-            why = "only node.now() knows the test's time"
-            warnings.warn(f"{program} uses `time`, but {why}", stacklevel=2)
+            hint = "use node.now(), which follows the virtual clock"
+            warnings.warn(f"{program} imports `time`; {hint}", stacklevel=2)
         running = [node for node in instances if node.has_main]
         if not running:
-            raise ValueError(f"{program} must make a Node of node.py, and call its main()")
+            raise ValueError(f"{program} must create a node.Node and call its main()")
         self.nodes[node_id] = running[0]
 
     def add(self, node_id: str, make: Callable[[InProcessNode], Any]) -> Any:
-        """Makes a node. `make(node)` adds its handlers; its result is returned.
+        """Creates a node, and returns the result of `make(node)`, which registers its handlers.
 
-        An existing node of that name is killed. Its next incarnation has another random generator.
+        This replaces any existing node with that id. Each incarnation gets its own random seed.
         """
-        node = self.nodes[node_id] = InProcessNode(self, self._next_life(node_id))
+        node = self.nodes[node_id] = InProcessNode(self, self._next_incarnation(node_id))
         return make(node)
 
-    def _next_life(self, node_id: str) -> int:
-        """Counts the incarnations of a node, from 0."""
-        self._lives[node_id] = self._lives.get(node_id, -1) + 1
-        return self._lives[node_id]
+    def _next_incarnation(self, node_id: str) -> int:
+        """Returns 0 when a node first starts, 1 after its first restart, and so on."""
+        self._incarnations[node_id] = self._incarnations.get(node_id, -1) + 1
+        return self._incarnations[node_id]
 
     def init(self, *node_ids: str) -> None:
-        """Sends init to these nodes, or to all nodes. AssertionError if a node refuses it."""
-        everybody = list(self.nodes)
-        for node_id in node_ids or everybody:
-            body = {"type": "init", "node_id": node_id, "node_ids": everybody}
-            refusal = self.answer(self.request(node_id, body))
+        """Sends init to these nodes (by default, all). Fails the test on an error reply."""
+        all_ids = list(self.nodes)
+        for node_id in node_ids or all_ids:
+            body = {"type": "init", "node_id": node_id, "node_ids": all_ids}
+            error = self.answer(self.request(node_id, body))
             log = "\n".join(self.nodes[node_id].log_lines)
-            assert refusal is None, f"{node_id} refused its init: {refusal}\n{log}"
+            assert error is None, f"{node_id} failed to initialize: {error}\n{log}"
 
     def request(self, node_id: str, body: Body, client: str = "c1") -> int:
-        """Sends a client's request, which is handled in its own turn. Returns its msg_id."""
+        """Delivers a client request in a turn of its own, and returns its msg_id."""
         self._msg_id += 1
         body = {"msg_id": self._msg_id, **body}
         self.nodes[node_id].receive({"src": client, "dest": node_id, "body": body})
         return int(body["msg_id"])
 
-    def count_from(self, msg_id: int) -> None:
-        """Makes the clients' next msg_ids larger than `msg_id`."""
-        self._msg_id = msg_id
-
     def answer(self, msg_id: int) -> Body | None:
-        """Takes the reply to a request out of the inbox. Returns its body; None if none came."""
+        """Removes a request's reply from the inbox and returns its body, or None if absent."""
         for message in self.inbox:
             if message["body"].get("in_reply_to") == msg_id:
                 self.inbox.remove(message)
@@ -179,23 +179,23 @@ class World:
         return None
 
     def call(self, node_id: str, body: Body) -> Body:
-        """Sends a client's request that must be answered at once. Returns the answer's body."""
-        answer = self.answer(self.request(node_id, body))
-        assert answer is not None, (
-            f"{node_id} did not answer {body} at once; call world.init() first, and use "
-            "request() and answer() if the answer takes messages or time"
+        """Sends a client request and returns the body of the reply, which must be immediate."""
+        reply = self.answer(self.request(node_id, body))
+        assert reply is not None, (
+            f"{node_id} did not reply to {body} immediately. Call world.init() first, and use "
+            "request() and answer() if the reply needs other messages or a timer"
         )
-        return answer
+        return reply
 
     def deliver(self) -> None:
-        """Delivers messages until none is in flight. Time stands still."""
+        """Delivers messages until none are in flight, without advancing the clock."""
         while self.mail:
             self.step()
 
     def step(self) -> None:
-        """Delivers the first message in flight. A service's reply is then in flight.
+        """Delivers the oldest message in flight. If a service replies, its reply is queued.
 
-        As in Maelstrom, a service does not answer a request of an unknown type.
+        As in Maelstrom, services ignore requests of an unknown type.
         """
         message = self.mail.popleft()
         dest = message["dest"]
@@ -207,9 +207,9 @@ class World:
             self.mail.append(reply)
 
     def advance(self, seconds: float, delivering: bool = True) -> None:
-        """Advances time, runs the timers that become due, and delivers the messages sent.
+        """Advances the clock, running timers and delivering messages along the way.
 
-        Without `delivering` all messages stay in flight.
+        If `delivering` is false, all messages stay in flight.
         """
         end = self.time + seconds
         while True:
@@ -220,7 +220,7 @@ class World:
         self.time = end
 
     def until(self, condition: Callable[[], Any], seconds: float = 60.0) -> Any:
-        """Advances time, timer by timer, until condition() is true. Returns its value."""
+        """Runs until condition() is truthy, and returns it. Fails the test after `seconds`."""
         end = self.time + seconds
         while not (value := condition()):
             if self.mail:
@@ -230,7 +230,7 @@ class World:
         return value
 
     def _run_next(self, end: float) -> bool:
-        """Advances time to the next timer, and runs it. False if none is due until `end`."""
+        """Advances the clock to the next timer and runs it. False if none is due by `end`."""
         node = min(self.nodes.values(), key=lambda node: node.next_due, default=None)
         if not node or node.next_due > end:
             return False

@@ -1,1 +1,1 @@
-"""`make why`: a page for each rule of Raft, with a run that fails without it."""
+"""`make why`: one page per safety rule of Raft, showing a run that fails without the rule."""

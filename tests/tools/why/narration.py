@@ -1,119 +1,197 @@
-"""Tells in plain sentences what happens in a Scene, from how the servers' states change."""
+"""The steps of a scenario: what happened, and the state of each server afterwards."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from node import Message
 
-SNAPSHOT = 0, "snapshot"  # stands for an entry that a snapshot has replaced
-MESSAGES = {
-    "request_vote": "request for votes", "request_vote_res": "vote",
-    "append_entries_res": "answer to a heartbeat", "install_snapshot": "snapshot",
-    "install_snapshot_res": "reply to a snapshot",
-    "forward": "message with the client's request",
-}  # fmt: skip
+MESSAGE_NAMES = {
+    "request_vote": "vote request",
+    "request_vote_res": "vote",
+    "append_entries_res": "heartbeat reply",
+    "install_snapshot": "snapshot",
+    "install_snapshot_res": "snapshot reply",
+    "forward": "forwarded request",
+}
 
 
-class View(NamedTuple):
-    """A server as a reader sees it."""
+class Invariant(Enum):
+    """The properties that scenarios check, as the Raft paper states them (figure 3, section 8)."""
+
+    ELECTION_SAFETY = "Election Safety: at most one leader can be elected in a given term."
+    STATE_MACHINE_SAFETY = (
+        "State Machine Safety: if a server has applied a log entry at a given index to its state "
+        "machine, no other server will ever apply a different log entry for the same index."
+    )
+    LINEARIZABILITY = (
+        "Linearizability: each operation appears to execute instantaneously, exactly once, at some "
+        "point between its invocation and its response."
+    )
+
+
+class Kind(Enum):
+    """The kinds of step. Code selects steps by kind, never by their text."""
+
+    REQUEST = auto()  # a client sent a request
+    CAMPAIGN = auto()  # a server requested votes or pre-votes
+    FAULT = auto()  # a partition, crash, restart or stall
+    HEAL = auto()
+    DELAY = auto()  # a message was held back
+    RELEASE = auto()  # a delayed message was delivered
+    WAIT = auto()
+
+    ELECTED = auto()
+    STEPPED_DOWN = auto()
+    READ_FORWARDED = auto()
+    REPLY = auto()  # a server replied to a client
+    FALSE_ACK = auto()  # a follower acknowledged entries that it does not have
+    VIOLATION = auto()
+    OTHER = auto()
+
+
+# These kinds of step drive a scenario. All others are the servers' reactions.
+CAUSES = {Kind.REQUEST, Kind.CAMPAIGN, Kind.FAULT, Kind.HEAL, Kind.DELAY, Kind.RELEASE, Kind.WAIT}
+
+
+class EntryView(NamedTuple):
+    """A log entry of either implementation."""
+
+    term: int
+    type: str  # "write", "read", "no-op" or "snapshot"
+    key: str = ""  # "x" or "y", for a write
+    value: int | None = None
+
+    @classmethod
+    def of(cls, entry: Any) -> EntryView:
+        """Converts a dict from tutorial.py, or an Entry from raft.py (possibly as JSON)."""
+        if isinstance(entry, dict):
+            term, op = entry["term"], entry["request"]["body"]
+        else:
+            term, op = entry[0], entry[1][1] if entry[1] else {"type": "no-op"}
+        if op["type"] == "write":
+            return cls(term, "write", "x" if op["key"] == 1 else "y", op["value"])
+        return cls(term, op["type"])
+
+    @property
+    def label(self) -> str:
+        return f"{self.key}={self.value}" if self.type == "write" else self.type
+
+
+SNAPSHOT = EntryView(0, "snapshot")  # placeholder for each entry that a snapshot has replaced
+
+
+class ServerView(NamedTuple):
+    """The part of a server's state that the pages show."""
 
     role: str
     term: int
     vote: str | None
     leader: str | None
-    log: tuple[tuple[int, str], ...]  # of each entry the term, and what it does
-    committed: int  # index of the last entry that this server knows to be committed
-    x: int | None  # the value that clients write and read
-    unheard: tuple[str, ...]  # servers to which it has no link
-    times: tuple[float, ...] = ()  # ends of its lease and of its promise, if times matter
+    log: tuple[EntryView, ...]
+    commit_index: int
+    x: int | None  # the value of x in its state machine
+    unreachable: tuple[str, ...]  # the peers that it is cut off from
+    deadlines: tuple[float, ...] = ()  # with leases: when its lease and its leader stickiness end
 
     @classmethod
-    def of(cls, server: Any, unheard: Sequence[str]) -> View:
-        """Looks at a server of tutorial.py or of raft.py, which has snapshots and another log."""
+    def of(cls, server: Any, unreachable: Sequence[str]) -> ServerView:
+        """Captures a server from tutorial.py or raft.py."""
+        compacted = [SNAPSHOT] * getattr(server.log, "base", 0)
         entries = getattr(server.log, "entries", server.log)[1:]
         return cls(
-            getattr(server, "role", "") or server.state, server.term, server.voted_for,
-            server.leader, (*[SNAPSHOT] * getattr(server.log, "base", 0), *map(shown, entries)),
-            server.commit_index, server.state_machine.map.get(1), tuple(unheard),
-        )  # fmt: skip
+            role=getattr(server, "role", "") or server.state,
+            term=server.term,
+            vote=server.voted_for,
+            leader=server.leader,
+            log=(*compacted, *map(EntryView.of, entries)),
+            commit_index=server.commit_index,
+            x=server.state_machine.map.get(1),
+            unreachable=tuple(unreachable),
+        )
 
 
-def shown(entry: Any) -> tuple[int, str]:
-    """The term of an entry, and what it does: in raft.py, a no-op begins a term."""
-    if isinstance(entry, dict):
-        term, op = entry["term"], entry["request"]["body"]
-    else:
-        term, op = entry[0], entry[1][1] if entry[1] else {}
-    if "value" not in op:
-        return term, "read" if op else "no-op"
-    return term, f"{'x' if op['key'] == 1 else 'y'}={op['value']}"
+class ScenarioStep(NamedTuple):
+    """One event in a scenario, and the state of the cluster after it."""
+
+    kind: Kind
+    subjects: Sequence[str]  # server ids, or a phrase such as "A client"
+    action: str  # completes the sentence that the subjects begin
+    time: float | None  # in seconds; None unless the scenario depends on clocks
+    servers: dict[str, ServerView | None]  # None for a crashed server
+    delayed: Sequence[str]  # names of the messages that are being held back
+    violation: Invariant | None = None
+
+    def __str__(self) -> str:
+        return f"{join(self.subjects)} {self.action}"
 
 
-def names(log: Sequence[tuple[int, str]]) -> str:
-    """Names these entries."""
-    others = {"read": "the read", "no-op": "the no-op of term {}"}
-    return join([*dict.fromkeys(others.get(text, text).format(term) for term, text in log)])
+def join(phrases: Sequence[str]) -> str:
+    """Returns "a", "a and b", "a, b and c", and so on."""
+    return " and ".join([", ".join(phrases[:-1]), phrases[-1]] if phrases[1:] else phrases)
 
 
-def join(words: Sequence[str]) -> str:
-    return " and ".join([", ".join(words[:-1]), words[-1]] if words[1:] else words)
+def name_entries(entries: Sequence[EntryView]) -> str:
+    """Returns a phrase such as "x=1 and the term-2 no-op"."""
+    names = (
+        {"read": "the read", "no-op": f"the term-{entry.term} no-op"}.get(entry.type, entry.label)
+        for entry in entries
+    )
+    return join([*dict.fromkeys(names)])
 
 
-def changes(name: str, old: View, new: View) -> Iterator[str]:
-    """Says what a server has done between two views of it."""
-    if new.role == "leader" != old.role:
-        yield f"became leader of term {new.term}"
-    elif new.role == "pre-candidate" != old.role:
-        yield f"asked who would vote for it in term {new.term + 1}"
-    elif new.vote == name and new.term > old.term:
-        yield f"asked for votes in term {new.term}"
-    elif new.vote not in (None, name) and (new.vote, new.term) != (old.vote, old.term):
-        yield f"voted for {new.vote} in term {new.term}"
-    elif new.term > old.term:
-        yield f"heard of term {new.term}"
-    if old.role == "leader" != new.role:
-        yield "stopped leading"
-    count = min(len(old.log), len(new.log))
-    same = next((n for n in range(count) if SNAPSHOT != new.log[n] != old.log[n]), count)
-    source = "" if new.role == "leader" else f" from {new.leader}"
-    if (count := new.log.count(SNAPSHOT)) != old.log.count(SNAPSHOT):
-        is_own = new.committed == old.committed
-        yield f"{'made' if is_own else 'installed'} a snapshot of the entries up to index {count}"
-    elif old.log[same:] and new.log[same:]:
-        yield f"replaced {names(old.log[same:])} by {names(new.log[same:])}{source}"
-    elif old.log[same:]:
-        yield f"dropped {names(old.log[same:])}"
-    elif added := new.log[same + (old.role != "leader") :] if new.role == "leader" else ():
-        is_old = {text for _, text in old.log} & {text for _, text in added} - {"no-op", "read"}
-        again = " again" if is_old else ""
-        yield f"put {names(added)} in its log{again}"
-    elif new.log[same:] and new.role != "leader":
-        yield f"copied {names(new.log[same:])}{source}"
-    if new.committed > max(old.committed, count):
-        entries = new.log[max(old.committed, count) : new.committed]
-        done = names(entries)
-        yield f"committed {done}" if new.role == "leader" else f"marked {done} as committed"
-        if entries[-1][1] == "x=1" and new.x == 2:
-            yield "did not apply x=1 again"
-
-
-def refusal(voter: Any, candidate: Any, now: float) -> str:
-    """Says why a server refuses its vote."""
-    if now < getattr(voter, "sticky_until", now):
-        return "it has promised to vote for nobody"
-    if candidate.term < voter.term:
-        return f"term {candidate.term} is over"
-    if voter.voted_for:
-        return f"it has voted for {voter.voted_for}"
-    return "its own log is more up-to-date"
-
-
-def name_of(message: Message) -> str:
-    """Names a message of a server by what it says."""
+def name_message(message: Message) -> str:
+    """Returns a phrase such as "n2's vote (term 1)". Copies sent to several peers share it."""
     src, body = message["src"], message["body"]
     if "entries" in body:
-        return f"{src}'s message with {names([*map(shown, body['entries'])])}"
-    term = f" of term {body['term']}" if body["type"] != "forward" else ""
-    return f"{src}'s {MESSAGES[body['type']]}{term}"
+        return f"{src}'s AppendEntries with {name_entries([*map(EntryView.of, body['entries'])])}"
+    term = f" (term {body['term']})" if body["type"] != "forward" else ""
+    return f"{src}'s {MESSAGE_NAMES[body['type']]}{term}"
+
+
+def describe_turn(node_id: str, old: ServerView, new: ServerView) -> tuple[Kind, str]:
+    """Describes what a server did between two views. The text is empty if nothing changed."""
+    kind, actions = Kind.OTHER, []
+    if new.role == "leader" != old.role:
+        kind, actions = Kind.ELECTED, [f"became leader of term {new.term}"]
+    elif new.role == "pre-candidate" != old.role:
+        kind, actions = Kind.CAMPAIGN, [f"requested pre-votes for term {new.term + 1}"]
+    elif new.vote == node_id and new.term > old.term:
+        kind, actions = Kind.CAMPAIGN, [f"requested votes for term {new.term}"]
+    elif new.vote not in (None, node_id) and (new.vote, new.term) != (old.vote, old.term):
+        actions = [f"voted for {new.vote} in term {new.term}"]
+    elif new.term > old.term:
+        actions = [f"advanced to term {new.term}"]
+    if old.role == "leader" != new.role:
+        kind, actions = Kind.STEPPED_DOWN, [*actions, "stepped down"]
+    return kind, join([*actions, *_log_changes(old, new), *_commits(old, new)])
+
+
+def _log_changes(old: ServerView, new: ServerView) -> Iterator[str]:
+    length = min(len(old.log), len(new.log))
+    common = next((n for n in range(length) if SNAPSHOT != new.log[n] != old.log[n]), length)
+    removed, added = old.log[common:], new.log[common:]
+    source = "" if new.role == "leader" else f" from {new.leader}"
+    if (index := new.log.count(SNAPSHOT)) != old.log.count(SNAPSHOT):
+        verb = "took" if new.commit_index == old.commit_index else "installed"
+        yield f"{verb} a snapshot up to index {index}"
+    elif removed and added:
+        yield f"replaced {name_entries(removed)} with {name_entries(added)}{source}"
+    elif removed:
+        yield f"deleted {name_entries(removed)} from its log"
+    elif added and new.role != "leader":
+        yield f"appended {name_entries(added)}{source}"
+    elif added := added if old.role == "leader" else added[1:]:  # an election implies its no-op
+        writes = {(entry.key, entry.value) for entry in old.log if entry.type == "write"}
+        is_repeat = any((entry.key, entry.value) in writes for entry in added)
+        yield f"appended {name_entries(added)}{' again' if is_repeat else ''}"
+
+
+def _commits(old: ServerView, new: ServerView) -> Iterator[str]:
+    if entries := new.log[max(old.commit_index, new.log.count(SNAPSHOT)) : new.commit_index]:
+        names = name_entries(entries)
+        yield f"committed {names}" if new.role == "leader" else f"marked {names} as committed"
+        if entries[-1].key == "x" and entries[-1].value != new.x:
+            yield "skipped it as a duplicate"

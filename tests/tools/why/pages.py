@@ -1,7 +1,7 @@
-"""`make why`: writes a page for each rule of rules.py, with a run that fails without it.
+"""`make why`: writes one HTML page per rule in rules.py, plus an index, to store/why/.
 
-A page tells the run without the rule and with it, side by side and step by step. It has no script:
-each step is a radio button, and a style sheet shows the servers after the chosen step.
+A page steps through the rule's scenario with and without the rule, side by side. It needs no
+JavaScript: each step is a radio button, and CSS shows the cluster's state after the selected one.
 """
 
 from __future__ import annotations
@@ -15,225 +15,249 @@ from pathlib import Path
 from types import ModuleType
 
 import raft
-from tools.why.narration import SNAPSHOT, View
-from tools.why.rules import GROUPS, RULES, Rule
-from tools.why.scenario import ONE_LEADER, Scene, Step
+from tools.why.narration import CAUSES, SNAPSHOT, Invariant, ScenarioStep, ServerView, join
+from tools.why.rules import GROUPS, RULES, SafetyRule
+from tools.why.scenario import Scenario
 from workbench.report.drawing import tag
 from workbench.report.html import document
 
 FOLDER = Path(__file__).resolve().parents[3] / "store" / "why"
 STYLE = tag("style", (Path(__file__).parent / "why.css").read_text("utf-8"))
+
 TITLE = "Why does Raft have these rules?"
-IDEA = (
-    "Here all goes well. A server needs the votes of a majority to lead, and the writes of its "
-    "term are committed when a majority has them. Any two majorities share a server. So one of "
-    "those that vote for the next leader has the write, and it votes only for a server that has "
-    "it, too."
+INTRODUCTION = (
+    "First, a run in which Raft survives the loss of its leader. A candidate needs votes from a "
+    "majority to become leader, and a leader commits a write from its term once a majority has it. "
+    "Any two majorities overlap, so at least one of the next leader's voters has the write, and "
+    "that server votes only for a candidate that has it too."
 )
-RULE = "What goes wrong without each rule"
-HOW = (
-    "Click a step, then use the arrow keys. Below the indexes of the log, each box is an entry: "
-    "its term, and what it does. A box with a solid frame is committed, as far as the server "
-    "knows. The column x has the value of x after the entries that the server has applied. A read "
-    "is an entry, too."
-)
-PROGRAMS = (
-    "Each page shows a rule in a program: in tutorial.py, a plain Raft, or else in raft.py, which "
-    "also survives restarts and saves work. (...) stands for what is left out of a quotation."
+PROGRAMS_NOTE = (
+    "Each page removes one rule from a working implementation, and runs the same scenario on the "
+    "original and on the mutant. It uses tutorial.py, a minimal Raft, where possible. Otherwise it "
+    "uses raft.py, which adds persistence, snapshots and faster reads."
 )
 LEGEND = (
-    "Each box is an entry of the log. With a solid frame, the server knows that it is committed. "
-    "The column x has the value of x after the entries that the server has applied. A yellow cell "
-    "differs from the other run, and an underlined one has just changed. Servers pass the requests "
-    "of clients on to the leader, which answers them."
+    "Click a step, then use the arrow keys. Each box is a log entry; a solid border means that the "
+    "server knows it is committed. Column x is the value of x in the server's state machine. An "
+    "underlined cell has just changed."
 )
-Y = "A write to y only takes a place in the log."
-READ = "A read is an entry, too."
-NO_OP = (
-    "A no-op is an entry that changes nothing: each leader begins its term with one. Here a read "
-    "is no entry."
+DIFFERENCE_NOTE = "A yellow cell differs between the two runs."
+TUTORIAL_NOTE = "In tutorial.py, reads go through the log."
+RAFT_NOTE = (
+    "In raft.py, reads bypass the log, and each leader begins its term with a no-op: an entry that "
+    "changes nothing."
 )
-CLOCK = (
-    "This page runs raft.py with --lease-reads. "
-    "A leader answers reads alone until its lease ends. A promise is to vote for nobody. An "
-    "election timeout is 0.3 s here."
+Y_NOTE = "Writes to y serve only to fill the log."
+LEASES = (
+    "This page runs raft.py with --lease-reads. After hearing from its leader, a follower refuses "
+    "to vote for one election timeout, here 0.3 s (leader stickiness, the column “sticky until”). "
+    "Once a majority has acknowledged a heartbeat, no other leader can be elected for that long. "
+    "The leader therefore holds a lease, during which it serves reads without contacting anyone."
 )
 TWO_LEADERS = (
-    "Servers know a leader by its term, and an entry by its index and term. So if two servers lead "
-    "a term, the others cannot tell them apart, and both can commit entries and answer reads."
+    "Raft identifies a leader by its term, and an entry by its index and term. Followers therefore "
+    "cannot distinguish two leaders of the same term, and both can commit entries and serve reads."
 )
-Row = Sequence[Step | None]  # what happens in each run at the same time; None: nothing
-Cell = tuple[str, str]  # class and content
+
+Row = Sequence[ScenarioStep | None]  # one step per run; None if a run has no corresponding step
+Cell = tuple[str, str]  # CSS class and HTML content
 
 
-def side_by_side(missing: Sequence[Step], kept: Sequence[Step]) -> Iterator[Row]:
-    """Lays two runs side by side. Where they tell the same, perhaps later, they share a row."""
-    left, right = ([*map(str, run)] for run in (missing, kept))
-    for _, a, b, c, d in SequenceMatcher(None, left, right, autojunk=False).get_opcodes():
-        yield from zip_longest(missing[a:b], kept[c:d])
+def align(left: Sequence[ScenarioStep], right: Sequence[ScenarioStep]) -> Iterator[Row]:
+    """Pairs up the steps of two runs like a diff: steps that read the same share a row."""
+    matcher = SequenceMatcher(None, [*map(str, left)], [*map(str, right)], autojunk=False)
+    for _, left_start, left_end, right_start, right_end in matcher.get_opcodes():
+        yield from zip_longest(left[left_start:left_end], right[right_start:right_end])
 
 
-def player(titles: Sequence[str], rows: Sequence[Row], helps: str = "") -> str:
-    """Lists the steps of one or two runs. Above them are the servers after the chosen step.
+def render_player(titles: Sequence[str], rows: Sequence[Row], instead: str = "") -> str:
+    """Renders the steps of one or two runs, below the cluster's state after the selected step.
 
-    It opens where the runs part. The steps before that are folded. If the last run has no step
-    there, since the rule prevents one, the first sentence of `helps` stands in its place.
+    Two runs open at the step where they diverge, with the earlier steps collapsed. If the second
+    run has no step there because the rule prevented it, `instead` is shown in its place.
     """
     views = [view for row in rows for step in row if step for view in step.servers.values()]
-    length = max(len(view.log) for view in views if view)
-    parting = next((n for n, row in enumerate(rows) if differ(row)), 0)
-    shown = parting if len(titles) > 1 else len(rows) - 1
-    now = [step for step in rows[0] if step]
-    stage, steps, choices = "", ["", ""], []
+    log_length = max(len(view.log) for view in views if view)
+    divergence = next((n for n, row in enumerate(rows) if runs_differ(row)), 0)
+    selected = divergence if len(titles) > 1 else len(rows) - 1
+    current = [step for step in rows[0] if step]
+    stage, labels, selectors = "", [], []
     for number, row in enumerate(rows):
-        before, now = now, [step or last for step, last in zip(row, now, strict=True)]
-        stage += tag("div", "".join(clusters(titles, now, before, length)), id=f"t{number}")
-        choices.append(f"main:has(#s{number}:checked) #t{number}")
-        sentences = "".join(map(sentence, row[: 1 if number < parting else None]))
-        if number == parting and not row[-1]:
-            remedy = escape(helps.partition(". ")[0])
-            sentences = sentence(row[0]) + tag("span", remedy, class_="good")
-        checked = "checked" if number == shown else ""
+        previous, current = current, [step or last for step, last in zip(row, current, strict=True)]
+        figures = render_clusters(titles, current, previous, log_length)
+        stage += tag("div", "".join(figures), id=f"t{number}")
+        selectors.append(f"main:has(#s{number}:checked) #t{number}")
+        text = "".join(map(render_step, row[:1] if number < divergence else row))
+        if number == divergence and not row[-1]:
+            text = render_step(row[0]) + tag("span", escape(instead), class_="good")
+        checked = "checked" if number == selected else ""
         button = f'<input type="radio" name="step" id="s{number}" {checked}>'
-        kind = "cause" if any(step and step.is_cause for step in row) else "effect"
-        steps[number >= parting] += tag("label", button + sentences, class_=kind)
-    if parting:
-        summary = tag("summary", f"The {parting} steps until then, in both runs")
-        steps[0] = tag("details", summary + steps[0])
+        is_cause = any(step and step.kind in CAUSES for step in row)
+        labels.append(tag("label", button + text, class_="cause" if is_cause else "effect"))
+    body = tag("div", stage, class_="stage")
+    if divergence:
+        summary = tag("summary", f"{divergence} earlier steps, identical in both runs")
+        body += tag("details", summary + "".join(labels[:divergence]))
     if len(titles) > 1:
-        steps[0] += tag("h3", "".join(tag("span", title) for title in titles))
-    chosen = tag("style", f"{', '.join(choices)} {{ display: flex; }}")
-    return chosen + tag("main", tag("div", stage, class_="stage") + "".join(steps))
+        body += tag("h3", "".join(tag("span", title) for title in titles))
+    style = tag("style", f"{', '.join(selectors)} {{ display: flex; }}")
+    return style + tag("main", body + "".join(labels[divergence:]))
 
 
-def differ(row: Row) -> bool:
-    """Whether the runs differ in this row."""
-    seen = [
+def runs_differ(row: Row) -> bool:
+    """Whether the runs look different in this row, in their step or in the cluster's state."""
+    visible = [
         step and (str(step), step.time, [[*cells(view)] for view in step.servers.values()])
         for step in row
     ]
-    return seen[0] != seen[-1]
+    return visible[0] != visible[-1]
 
 
-def sentence(step: Step | None) -> str:
-    """Shows what happened, perhaps when, and the property that it breaks."""
+def render_step(step: ScenarioStep | None) -> str:
+    """Renders a step's sentence, with its time and the violated invariant if it has them."""
     if not step:
         return tag("span")
-    text = str(step) if step.time is None else f"{step.time:.2f} s: {step}"
-    property = tag("small", escape(step.breaks))
-    return tag("span", escape(text) + property, class_="bad" if step.breaks else "good")
+    text = escape(str(step) if step.time is None else f"{step.time:.2f} s: {step}")
+    if step.violation:
+        return tag("span", text + tag("small", escape(step.violation.value)), class_="bad")
+    return tag("span", text, class_="good")
 
 
-def clusters(
-    titles: Sequence[str], now: Sequence[Step], before: Sequence[Step], length: int
+def render_clusters(
+    titles: Sequence[str],
+    current: Sequence[ScenarioStep],
+    previous: Sequence[ScenarioStep],
+    log_length: int,
 ) -> Iterator[str]:
-    """Shows the servers of each run after a step. Marks what has changed, and what differs."""
-    heads = ["", "", "term", "vote", "x", *(f"index {index}" for index in range(1, length + 1))]
-    if now[0].time is not None:
-        heads[5:5] = "lease<br>until", "promise<br>until"
-    for title, step, last in zip(titles, now, before, strict=True):
-        table = tag("tr", "".join(tag("th", head) for head in heads))
+    """Renders one table of servers per run, marking cells that just changed or that differ."""
+    headers = ["", "", "term", "vote", "x"]
+    if current[0].time is not None:
+        headers += "lease<br>until", "sticky<br>until"
+    headers += (f"index {index}" for index in range(1, log_length + 1))
+    for title, step, last in zip(titles, current, previous, strict=True):
+        table = tag("tr", "".join(tag("th", header) for header in headers))
         for node_id in step.servers:
             row = tag("th", node_id)
-            views = (source.servers[node_id] for source in (step, last, *now))
-            for cell, old, *others in zip_longest(*map(cells, views), fillvalue=("", "")):
-                is_other = any(cell != other for other in others)
-                mark = " new" * (cell != old) + " differs" * is_other
-                row += tag("td", cell[1], class_=cell[0] + mark)
+            views = (source.servers[node_id] for source in (step, last, *current))
+            for cell, old, *all_runs in zip_longest(*map(cells, views), fillvalue=("", "")):
+                differs = any(cell != other for other in all_runs)
+                marks = " new" * (cell != old) + " differs" * differs
+                row += tag("td", cell[1], class_=cell[0] + marks)
             table += tag("tr", row)
-        time = "" if step.time is None else f", at {step.time:.2f} s"
-        late = tag("p", f"On the way: {step.late}" if step.late else "", class_="late")
-        yield tag("figure", tag("figcaption", title + time) + tag("table", table) + late)
+        caption = tag("figcaption", title if step.time is None else f"{title}, {step.time:.2f} s")
+        delayed = f"Delayed: {join(step.delayed)}" if step.delayed else ""
+        yield tag("figure", caption + tag("table", table) + tag("p", delayed, class_="delayed"))
 
 
-def cells(view: View | None) -> Iterator[Cell]:
-    """Shows a server: its state, then its log."""
+def cells(view: ServerView | None) -> Iterator[Cell]:
+    """Yields the cells of a server's row: its state, then its log."""
     if not view:
         yield "crashed", "crashed"
         return
-    link = f"no link to {', '.join(view.unheard)}" if view.unheard else ""
-    yield view.role, view.role + tag("small", link)
+    partition = f"cut off from {', '.join(view.unreachable)}" if view.unreachable else ""
+    yield view.role, view.role + tag("small", partition)
     for value in (view.term, view.vote, view.x):
         yield "value", str(value or "")
-    for time in view.times:
-        yield "value", f"{time:.2f} s" if time > 0 else ""
+    for deadline in view.deadlines:
+        yield "value", f"{deadline:.2f} s" if deadline > 0 else ""
     for index, entry in enumerate(view.log, 1):
-        term, does = entry
-        text = tag("small", f"term {term}") + does if entry != SNAPSHOT else tag("small", does)
-        yield "entry committed" if index <= view.committed else "entry", text
+        if entry == SNAPSHOT:
+            content = tag("small", entry.label)
+        else:
+            content = tag("small", f"term {entry.term}") + entry.label
+        yield "entry committed" if index <= view.commit_index else "entry", content
 
 
-def sources(rule: Rule) -> str:
-    """Shows the paper's sentence beside the line of the program, with and without the rule."""
-    (where, line), *others = (lines(program, old) for program, (old, _) in rule.changes.items())
-    old, new = rule.changes[rule.program]
-    texts = (text.partition("  #")[0].strip() for text in (line, line.replace(old, new)))
-    code = "".join(map(tag, ("ins", "del"), (escape(text) or "(nothing)" for text in texts)))
-    where += "".join(f"; the same rule is in {other}" for other, _ in others)
-    quote = tag("blockquote", escape(rule.quote) + tag("cite", rule.where))
-    return tag("div", quote + tag("pre", code + tag("cite", where)), class_="sources")
+def render_sources(rule: SafetyRule) -> str:
+    """Renders the quotation beside the line of code that implements it, and that line's mutant."""
+    (location, line), *others = (locate(program, old) for program, (old, _) in rule.mutants.items())
+    old, new = rule.mutants[rule.program]
+    code = ""
+    for name, text in ("ins", line), ("del", line.replace(old, new)):
+        code += tag(name, escape(text.partition("  #")[0].strip()) or "(line removed)")
+    location += "".join(f"; see also {other}" for other, _ in others)
+    quote = tag("blockquote", escape(rule.quote) + tag("cite", escape(rule.source)))
+    return tag("div", quote + tag("pre", code + tag("cite", location)), class_="sources")
 
 
-def lines(program: ModuleType, text: str) -> tuple[str, str]:
-    """The lines of a program that have this text, and where they are."""
+def locate(program: ModuleType, text: str) -> tuple[str, str]:
+    """Finds text in a program. Returns its location ("raft.py, line 7") and the whole line."""
     path = Path(str(program.__file__))
-    source = path.read_text()
-    place = source.index(text)
-    start, end = source.rindex("\n", 0, place) + 1, source.index("\n", place + len(text))
-    return f"{path.name}, line {1 + source[:start].count(chr(10))}", source[start:end]
+    lines = enumerate(path.read_text().splitlines(), 1)
+    return next((f"{path.name}, line {number}", line) for number, line in lines if text in line)
 
 
-def link(rule: Rule) -> str:
-    return tag("a", rule.title, href=rule.file)
+def link(rule: SafetyRule) -> str:
+    return tag("a", escape(rule.title), href=f"{rule.slug}.html")
 
 
-def page(rule: Rule) -> str:
-    """Returns the page of a rule."""
-    place = RULES.index(rule)
-    with tempfile.TemporaryDirectory() as first, tempfile.TemporaryDirectory() as second:
-        missing, kept = (
-            rule.run(Path(folder), rule.program, has_rule)
-            for folder, has_rule in ((first, False), (second, True))
-        )
-    rows = [*side_by_side(missing.steps, kept.steps)]
+def paragraph(heading: str, *sentences: str) -> str:
+    return tag("p", f"{tag('strong', heading)} {escape(' '.join(sentences))}")
+
+
+def describe_outcome(scenario: Scenario) -> str:
+    """Explains why the last read of a correct run returned what it did."""
+    assert scenario.last_read
+    if value := scenario.last_read.value:
+        return f"The client reads x={value}, the last value written."
+    return "The client finds no x, which is correct: no write was acknowledged."
+
+
+def render_rule(rule: SafetyRule) -> str:
+    """Runs a rule's scenario on the mutant and on the original, and returns the page."""
+    with tempfile.TemporaryDirectory() as folder:
+        mutant = rule.run(Path(folder, "mutant"), rule.program, mutate=True)
+        original = rule.run(Path(folder, "original"), rule.program)
+    position = RULES.index(rule)
     links = [tag("a", "All rules", href="index.html")]
-    links += [f"Before: {link(earlier)}" for earlier in RULES[:place][-1:]]
-    links += [f"Next: {link(later)}" for later in RULES[place + 1 :][:1]]
-    notes = [LEGEND, NO_OP if rule.program is raft else READ]
-    notes += [CLOCK] if rule.options.get("has_clock") else []
-    notes += [Y] if "write_y" in rule.directions() else []
-    happens = f"{rule.before} {TWO_LEADERS * (rule.breaks == ONE_LEADER)}"
-    return document(rule.title, "\n".join([
-        STYLE, tag("nav", " ".join(links)), tag("h1", rule.title),
-        tag("p", tag("strong", f"Without this rule: {escape(rule.why)}")),
-        sources(rule), tag("p", f"{tag('strong', 'What happens:')} {escape(happens)}"),
+    links += [f"Previous: {link(earlier)}" for earlier in RULES[:position][-1:]]
+    links += [f"Next: {link(later)}" for later in RULES[position + 1 :][:1]]
+    notes = [LEGEND, DIFFERENCE_NOTE, RAFT_NOTE if rule.program is raft else TUTORIAL_NOTE]
+    views = (view for step in mutant.steps for view in step.servers.values() if view)
+    if any(entry.key == "y" for view in views for entry in view.log):
+        notes.append(Y_NOTE)
+    two_leaders = TWO_LEADERS if rule.violates is Invariant.ELECTION_SAFETY else ""
+    rows = [*align(mutant.steps, original.steps)]
+    parts = [
+        STYLE,
+        tag("nav", " ".join(links)),
+        tag("h1", escape(rule.title)),
+        paragraph("Without this rule:", rule.consequence),
+        render_sources(rule),
+        paragraph("Background:", LEASES) if rule.lease_reads else "",
+        paragraph("Scenario:", rule.story, two_leaders),
         tag("p", " ".join(notes), class_="note"),
-        player(["Without the rule", "With the rule"], rows, rule.helps),
-        tag("p", tag("strong", f"With this rule: {escape(rule.helps)} {escape(kept.verdict())}")),
-    ]))  # fmt: skip
+        render_player(["Without the rule", "With the rule"], rows, rule.instead),
+        paragraph("With this rule:", rule.instead, rule.rationale, describe_outcome(original)),
+    ]
+    return document(rule.title, "\n".join(parts))
 
 
-def index() -> str:
-    """Returns the first page: a run in which all goes well, and the list of the rules."""
-    scene = Scene(elected=False)
-    scene.play("elect n1, write n1, cut n1, elect n2, read n2")
-    rules = ""
-    for place, rule in enumerate(RULES):
-        rules += tag("h4", GROUPS[place]) if place in GROUPS else ""
-        rules += tag("p", f"{link(rule)}<br>{escape(rule.why)}")
-    return document(TITLE, "\n".join([
-        STYLE, tag("h1", TITLE), tag("p", IDEA), tag("p", HOW, class_="note"),
-        player(["All goes well"], [[step] for step in scene.steps]),
-        tag("h2", RULE), tag("p", PROGRAMS, class_="note"), rules,
-    ]))  # fmt: skip
+def render_index() -> str:
+    """Returns the index page: a correct run, followed by the list of rules."""
+    scenario = Scenario(elected=False)
+    scenario.play("elect n1, write n1, cut n1, elect n2, read n2")
+    parts = [
+        STYLE,
+        tag("h1", TITLE),
+        tag("p", INTRODUCTION),
+        tag("p", f"{LEGEND} In this implementation, reads go through the log.", class_="note"),
+        render_player(["A correct run"], [[step] for step in scenario.steps]),
+        tag("h2", "What goes wrong without each rule"),
+        tag("p", PROGRAMS_NOTE, class_="note"),
+    ]
+    for title, rules in GROUPS.items():
+        parts.append(tag("h4", title))
+        parts += (tag("p", f"{link(rule)}<br>{escape(rule.consequence)}") for rule in rules)
+    return document(TITLE, "\n".join(parts))
 
 
 def main() -> None:
-    """Writes the pages and their index."""
+    """Writes all pages, and prints the path of the index."""
     FOLDER.mkdir(parents=True, exist_ok=True)
     for rule in RULES:
-        (FOLDER / rule.file).write_text(page(rule), "utf-8")
-    (FOLDER / "index.html").write_text(index(), "utf-8")
+        (FOLDER / f"{rule.slug}.html").write_text(render_rule(rule), "utf-8")
+    (FOLDER / "index.html").write_text(render_index(), "utf-8")
     print(FOLDER / "index.html")
 
 

@@ -1,17 +1,17 @@
-"""A small cluster of tutorial.py that follows directions, and tells in sentences what happens.
+"""Runs a small Raft cluster through a script, and records each step.
 
-    scene = Scene()  # n1, n2 and n3; n1 leads term 1
-    scene.play("cut n1, elect n2, write n2, read n1")
-    print(*scene.steps, sep="\\n")
+    scenario = Scenario()  # n1, n2 and n3; n1 is leader of term 1
+    scenario.play("cut n1, elect n2, write n2, read n1")
+    print(*scenario.steps, sep="\\n")
 
-Messages need no time. After each turn of a node, properties of the paper's figure 3 are checked,
-and after each answer to a client, what section 8 promises. A step says if one does not hold, and
-the run goes on. `RaftScene` does the same with raft.py, and has more directions.
+Messages are delivered instantly unless the script delays them. Election Safety and State Machine
+Safety are checked after every turn, and linearizability after every reply to a client. A violation
+is recorded as a step, and the run continues. `Scenario` runs tutorial.py; `RaftScenario` runs
+raft.py, and adds commands for crashes, snapshots and the passage of time.
 """
 
 from __future__ import annotations
 
-import sys
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
@@ -25,150 +25,149 @@ from unittest.mock import patch
 import raft
 import tutorial
 from node import Body, Message
-from tools.why.narration import SNAPSHOT, View, changes, join, name_of, names, refusal, shown
+from tools.cluster import BaseCluster, write
+from tools.why.narration import (
+    SNAPSHOT,
+    EntryView,
+    Invariant,
+    Kind,
+    ScenarioStep,
+    ServerView,
+    describe_turn,
+    join,
+    name_entries,
+    name_message,
+)
 from tools.world import InProcessNode, World
-from workbench.checkers.register import NO_VALUE, analyse
+from workbench.checkers.register import analyse
 from workbench.model.history import Op
 
-# Properties, in the paper's words (figure 3, section 8).
-ONE_LEADER = "Election Safety: at most one leader can be elected in a given term."
-SAME_ENTRIES = (
-    "State Machine Safety: if a server has applied a log entry at a given index to its state "
-    "machine, no other server will ever apply a different log entry for the same index."
-)
-LINEARIZABLE = (
-    "Linearizability: each operation appears to execute instantaneously, exactly once, at some "
-    "point between its invocation and its response."
-)
-NO_LEADER = 11  # the error of a server that knows none: the operation is not done
+UNAVAILABLE = 11  # the definite error that a server returns when it knows of no leader
 
 
-class Step(NamedTuple):
-    """A sentence on what happened, and the servers after it. A crashed server is None."""
+class ReadResult(NamedTuple):
+    """What a read of x returned, and the last write acknowledged before it. None means absent."""
 
-    who: Sequence[str]
-    did: str
-    time: float | None  # in seconds; None if it does not matter
-    servers: dict[str, View | None]
-    late: str  # the messages that are still on their way
-    breaks: str = ""  # the property that does not hold
-
-    def __str__(self) -> str:
-        return f"{join(self.who)} {self.did}"
-
-    @property
-    def is_cause(self) -> bool:
-        """Whether other steps follow from it, and it follows from none."""
-        began = self.did.startswith(("asked", "crashed", "lost", "was silent", "restarted"))
-        return not self.breaks and (began or self.who[0] not in self.servers)
+    value: int | None
+    acknowledged: int | None
 
 
-class Scene(World):
-    """Nodes n1, n2 and so on, and clients that write 1, 2 and so on to x (key 1), and read it.
+class Scenario(BaseCluster[Any]):
+    """Servers n1, n2, ..., and clients that write 1, 2, ... to x (key 1) and read it back.
 
-    `module` is tutorial.py, perhaps without a rule. n1 leads term 1 at the beginning, if it is
-    `elected`. Time stands still, so a node does only what directions and messages say.
+    `module` is tutorial.py or a mutant of it. If `elected` is set, n1 starts as leader of term 1.
+    No timers fire, so servers act only on commands and messages.
     """
 
-    has_clock = False  # whether times are told
-    pre_votes = False  # whether pre-votes are told
+    lease_reads = False  # if set, steps also record the time
+    pre_votes = False  # if set, campaigns begin with a pre-vote, and steps show it
 
     def __init__(self, module: ModuleType = tutorial, size: int = 3, elected: bool = True) -> None:
-        super().__init__()
+        super().__init__([f"n{number}" for number in range(1, 1 + size)])
         self.module = module
-        self.ids = [f"n{number}" for number in range(1, 1 + size)]
-        self.rafts: dict[str, Any] = {}
-        self.replicated: dict[str, Any] = {}  # by leader: what it has sent to whom
-        self.appended: Body = {}  # the last message with entries, or the last heartbeat
-        self.cuts: set[frozenset[str]] = set()  # pairs of nodes that do not hear each other
-        self.late: Sequence[str] = ()  # types of the messages that wait for `arrive`
-        self.waiting: list[Message] = []
+        self.steps: list[ScenarioStep] = []
+
+        self.delayed_types: Sequence[str] = ()
+        self.delayed: list[Message] = []
+        self.last_append: Body = {}  # the AppendEntries that was delivered last
+        self.replicated: dict[str, Any] = {}  # each leader's state when it last sent entries
+        self.logs_at_crash: dict[str, Sequence[EntryView]] = {}
+        self.false_acks: set[object] = set()  # the log mismatches that have been recorded
+
+        self.history: list[Op] = []  # client operations on x
+        self.pending: dict[str, Op] = {}  # by client: the operation that awaits a reply
+        self.read_node = ""  # the server that the last read was sent to
+        self.last_read: ReadResult | None = None
+
         self.leaders: dict[int, list[str]] = {}  # by term
-        self.applied: list[Any] = []  # the entries that nodes have applied, from index 1
-        self.last_logs: dict[str, Sequence[tuple[int, str]]] = {}  # by node: when it was killed
-        self.seen: dict[str, int] = {}  # by node: the last index that was compared with `applied`
-        self.history: list[Op] = []  # what clients did with x
-        self.asking: dict[str, Op] = {}  # by client: its operation, while it has no answer
-        self.reader_asked = ""  # the node that got the last read
-        self.steps: list[Step] = []
-        self.lost = lambda message: frozenset((message["src"], message["dest"])) in self.cuts
+        self.applied: list[Any] = []  # the first entry that any server applied at each index
+        self.checked_index: dict[str, int] = {}  # how far each server was compared with `applied`
+
         self.start(*self.ids)
         if elected:
             self.campaign("n1")
-            self.beat("n1")
-            self.begin()
+            self.heartbeat("n1")
+            self.end_setup()
 
-    def make(self, node_id: str, node: InProcessNode) -> Any:
-        """Makes the server of a node."""
+    def make_server(self, node_id: str, node: InProcessNode) -> Any:
         return self.module.Raft(node)
 
-    # Directions
+    def play(self, script: str) -> None:
+        """Runs comma-separated commands. Each is a method name followed by its arguments."""
+        for command in script.split(","):
+            name, *args = command.split()
+            getattr(self, name)(*args)
 
-    def play(self, directions: str) -> None:
-        """Follows directions: the methods below, each with its arguments."""
-        for direction in directions.split(", "):
-            name, *words = direction.split()
-            getattr(self, name)(*words)
+    # Commands
 
-    def begin(self) -> None:
-        """Tells only who leads, instead of all that happened so far. Late messages are lost."""
+    def end_setup(self) -> None:
+        """Replaces the steps so far with one that names the leader. Drops delayed messages."""
         self.steps.clear()
-        self.waiting.clear()
+        self.delayed.clear()
         term = max(self.leaders)
-        logs = {id: len(self._view(id).log) for id in self.rafts}
-        alone = max(logs.values()) - sorted(logs.values())[-2]
-        but = f", but nobody got its last {alone} entries" if alone else ""
-        self.tell(f"led term {term}{but}", *self.leaders[term])
+        *_, runner_up, longest = sorted(len(self._view(id).log) for id in self.rafts)
+        action = f"became leader of term {term}"
+        if longest > runner_up:
+            action += f", but failed to replicate its last {longest - runner_up} entries"
+        self._record(Kind.ELECTED, action, *self.leaders[term])
 
     def start(self, *node_ids: str) -> None:
-        """Starts these nodes, perhaps again."""
+        super().start(*node_ids)
+        lost: list[EntryView] = []
         for node_id in node_ids:
-            self.rafts[node_id] = self.add(node_id, partial(self.make, node_id))
-            self.seen[node_id] = 0
-            body = {"type": "init", "node_id": node_id, "node_ids": self.ids}
-            self.request(node_id, body, "c0")
+            self.checked_index[node_id] = 0
             self.nodes[node_id].on_drained(partial(self._end_turn, node_id))
-        lost = [entry for id in node_ids for entry in self.last_logs.get(id, ())
-                if entry not in self._view(id).log]  # fmt: skip
-        without = f" without {names(lost)}" * bool(lost)
-        self.tell(f"restarted{without}" if self.steps else "started", *node_ids)
+            log = self._view(node_id).log
+            lost += [entry for entry in self.logs_at_crash.get(node_id, ()) if entry not in log]
+        if self.steps:
+            action = f"restarted without {name_entries(lost)}" if lost else "restarted"
+            self._record(Kind.FAULT, action, *node_ids)
+        else:
+            self._record(Kind.OTHER, "started", *node_ids)
+
+    def kill(self, *node_ids: str) -> None:
+        self.logs_at_crash |= {node_id: self._view(node_id).log for node_id in node_ids}
+        super().kill(*node_ids)
+        self._record(Kind.FAULT, "crashed", *node_ids)
 
     def cut(self, node_id: str, *others: str) -> None:
-        """Cuts the links between a node and these others, or all others."""
-        others = others or tuple(other for other in self.ids if other != node_id)
-        self.cuts |= {frozenset((node_id, other)) for other in others}
-        did = f"lost the link to {join(others)}"
-        if self.steps and self.steps[-1].did == "worked again":  # only the difference matters
+        super().cut(node_id, *others)
+        names = join(others or self.peers(node_id))
+        if self.steps[-1].kind is Kind.HEAL:  # show "heal, cut" as a single change
             self.steps.pop()
-            did = f"has no link to {join(others)}; all other links work"
-        self.tell(did, node_id)
+            self._record(Kind.FAULT, f"now separates {node_id} from {names}", "The partition")
+        else:
+            self._record(Kind.FAULT, f"lost contact with {names}", node_id)
 
     def heal(self) -> None:
-        """Mends all links."""
-        self.cuts.clear()
-        self.tell("worked again", "All links")
+        super().heal()
+        self._record(Kind.HEAL, "healed", "The partition")
 
     def delay(self, *types: str) -> None:
-        """From now on, messages of these types are late. "nothing" is no type.
+        """Holds back future messages of these types until `release`.
 
-        Pre-votes are never late, and of append_entries only those with entries of their own term.
+        Pre-votes are exempt, as is an append_entries without an entry from the sender's term.
         """
-        self.late = types
+        self.delayed_types = types
 
-    def arrive(self, *senders: str) -> None:
-        """Delivers the late messages, in their order; with `senders` only theirs."""
-        arriving = [m for m in self.waiting if m["src"] in (senders or self.ids)]
-        for _, group in groupby(arriving, name_of):
-            copies = [*group]  # the same message to several servers
-            self.waiting = [m for m in self.waiting if m not in copies]
-            self._tell_late(copies[0], "arrived late")
+    def stop_delaying(self) -> None:
+        """Lets future messages through. Those that are already delayed still await `release`."""
+        self.delayed_types = ()
+
+    def release(self, *senders: str) -> None:
+        """Delivers the delayed messages from these senders (by default, all), in order."""
+        released = [m for m in self.delayed if m["src"] in (senders or self.ids)]
+        for _, group in groupby(released, name_message):
+            copies = [*group]  # one broadcast
+            self.delayed = [m for m in self.delayed if m not in copies]
+            self._record_message(Kind.RELEASE, "finally arrived", copies[0])
             for message in copies:
                 self.mail.appendleft(message)
                 super().step()
         self.deliver()
 
     def campaign(self, node_id: str) -> None:
-        """Lets this node ask for votes in the next term. A leader stops leading before that."""
+        """Makes a server start an election for its next term. A leader steps down first."""
         server = self.rafts[node_id]
         if server.state == "leader":
             self.nodes[node_id]._turn(server.become_follower)
@@ -176,312 +175,312 @@ class Scene(World):
         self.deliver()
 
     def elect(self, node_id: str) -> None:
-        """Lets this node campaign until its term is later than those of the nodes that it reaches.
+        """Makes a server campaign until its term exceeds that of every server it can reach.
 
-        A leader whose heartbeats would have prevented that was silent.
+        A leader whose heartbeats should have prevented the election is shown as having stalled.
         """
-        reached = [id for id in self.rafts if frozenset((node_id, id)) not in self.cuts]
+        reachable = [id for id in self.rafts if not self.is_cut(node_id, id)]
         for id in self.rafts:
-            linked = [other for other in reached if frozenset((id, other)) not in self.cuts]
-            followers = [other for other in linked if self.rafts[other].leader == id != other]
-            if self._view(id).role == "leader" and id != node_id and followers:
-                self.tell("was silent for so long that its followers gave up on it", id)
-        latest = max(self.rafts[id].term for id in reached)
+            linked = [other for other in reachable if other != id and not self.is_cut(id, other)]
+            has_followers = any(self.rafts[other].leader == id for other in linked)
+            if self._view(id).role == "leader" and id != node_id and has_followers:
+                self._record(Kind.FAULT, "stalled for longer than an election timeout", id)
+        latest = max(self.rafts[id].term for id in reachable)
         while self.rafts[node_id].term <= latest:
             self.campaign(node_id)
 
-    def beat(self, node_id: str) -> None:
-        """Lets this leader send its next heartbeats."""
+    def heartbeat(self, node_id: str) -> None:
+        """Makes a leader send a round of heartbeats."""
         self.nodes[node_id]._turn(partial(self.rafts[node_id].replicate_log, force=True))
         self.deliver()
 
     def write(self, node_id: str) -> None:
-        """A new client writes the next number."""
-        client, body = self._begin("write")
-        self.tell(f"asked {node_id} to write x={body['value']}", "A client")
-        self._ask(node_id, body, client)
+        """Has a new client write the next number to x."""
+        value = 1 + sum(op.type == "invoke" and op.f == "write" for op in self.history)
+        self._record(Kind.REQUEST, f"asked {node_id} to write x={value}", "A client")
+        self._invoke(node_id, write(value))
 
     def write_y(self, node_id: str, value: str = "1") -> None:
-        """A client writes to y (key 2). Only the place that this takes in the log matters."""
-        self.tell(f"asked {node_id} to write y={value}", "A client")
-        self.request(node_id, {"type": "write", "key": 2, "value": int(value)}, "c0")
+        """Has a client write to y (key 2), only to take up an index in the log."""
+        self._record(Kind.REQUEST, f"asked {node_id} to write y={value}", "A client")
+        self.request(node_id, write(int(value), key=2), "c0")
         self.deliver()
 
-    def read(self, node_id: str) -> None:
-        """A new client reads."""
-        client, body = self._begin("read")
-        self.tell(f"asked {node_id} for x", "A client")
-        self.reader_asked = node_id
-        self._ask(node_id, body, client)
+    def read(self, node_id: str, client: str = "A client") -> None:
+        """Has a client read x. `client` is how the step refers to it."""
+        self._record(Kind.REQUEST, f"asked {node_id} to read x", client)
+        self.read_node = node_id
+        self._invoke(node_id, {"type": "read", "key": 1})
 
-    def _ask(self, node_id: str, body: Body, client: str) -> None:
-        """Sends a request. Tells why a leader does not answer, if it reaches no majority."""
-        self.request(node_id, body, client)
-        self.deliver()
-        silent = [id for id in self.ids if frozenset((id, node_id)) in self.cuts]
-        if (
-            client in self.asking
-            and self._view(node_id).role == "leader"
-            and (2 * len(silent) >= len(self.ids))
-        ):
-            self.tell(f"got no reply from {join(silent)}, so it does not answer yet", node_id)
+    # Finishing a run
 
-    def end(self) -> None:
-        """Mends all links, and lets clients have their answers. Tells these, and who leads then."""
-        first_step, last = len(self.steps), self.latest_term
+    def finish(self) -> None:
+        """Heals the network so that waiting clients get replies, and records only the key steps."""
+        start, old_term = len(self.steps), self.latest_term
         if self.cuts:
             self.heal()
-        self.late = ()
-        self.settle()
-        steps = self.steps[first_step:]
-        del self.steps[first_step:]
-        if not any(step.did.startswith("told the client") for step in steps):
+        self.stop_delaying()
+        self._settle()
+        steps = self.steps[start:]
+        del self.steps[start:]
+        if not any(step.kind is Kind.REPLY for step in steps):
             return
-        term = self.latest_term
-        elections = ", after some elections" * (term > last + 1)
+        elected = f"became leader of term {self.latest_term}"
+        if self.latest_term > old_term + 1:
+            elected += " after several elections"
         for step in steps:
-            if step.who == ("A client",):
-                self.steps.append(step._replace(who=("The client",)))
-            elif step.did.startswith("became leader"):
-                self.steps.append(step._replace(did=f"became leader of term {term}{elections}"))
-            elif "stopped leading" in step.did:
-                self.steps.append(step._replace(did="stopped leading"))
-            elif step.did.startswith(("worked again", "passed the read", "told the client")):
+            if step.kind is Kind.ELECTED:
+                self.steps.append(step._replace(action=elected))
+            elif step.kind is Kind.STEPPED_DOWN:
+                self.steps.append(step._replace(action="stepped down"))
+            elif step.kind in (Kind.HEAL, Kind.REQUEST, Kind.READ_FORWARDED, Kind.REPLY):
                 self.steps.append(step)
 
     @property
     def latest_term(self) -> int:
         return max(int(server.term) for server in self.rafts.values())
 
-    def settle(self) -> None:
-        """A client that was sent away asks the leader of the latest term, once there is one."""
-        if self.history[-1].error == NO_LEADER:
+    def _settle(self) -> None:
+        """If the last read was rejected, elects a leader where needed and retries it there."""
+        if self.history[-1].error == UNAVAILABLE:
             candidates = cycle([id for id in self.ids if self._view(id).role != "leader"])
             while self.latest_term not in self.leaders:
                 self.campaign(next(candidates))
-            self.read(self.leaders[self.latest_term][0])
+            self.read(self.leaders[self.latest_term][0], "The client")
 
-    def verdict(self) -> str:
-        """Says why it is right what the last reader was told."""
-        reads = [op for op in self.history if op.f == "read" and op.type != "invoke"]
-        if value := reads[-1].value:
-            return f"The client reads x={value}, as it must: that was the last write to x."
-        return "The client reads that there is no x, as it may: no write had been acknowledged."
-
-    # Telling
-
-    def tell(self, did: str, *who: str, breaks: str = "") -> None:
-        """Adds a step. If several do the same, one after the other, they share a step."""
-        if self.steps and self.steps[-1].did == did:
-            if {*who} <= {*self.steps[-1].who}:
-                return  # a repetition
-            who = tuple(dict.fromkeys([*self.steps.pop().who, *who]))
-        servers = {id: self._view(id) if id in self.rafts else None for id in self.ids}
-        time = self.time if self.has_clock else None
-        late = join([*dict.fromkeys(map(name_of, self.waiting))])
-        self.steps.append(Step(who, did, time, servers, late, breaks))
-
-    def _tell_late(self, message: Message, did: str) -> None:
-        """Tells of a late message, unless it says the same as an earlier one."""
-        name = name_of(message)
-        if not any(step.did == did and name in step.who for step in self.steps):
-            self.tell(did, name)
-
-    def _view(self, node_id: str) -> View:
-        unheard = [id for id in self.ids if frozenset((id, node_id)) in self.cuts]
-        return View.of(self.rafts[node_id], unheard)
+    # The network
 
     def deliver(self) -> None:
-        """Delivers all messages. Leaders send what is new in their logs, as their timers do."""
+        """Delivers all messages. Leaders also replicate new entries, as their timers would."""
         super().deliver()
         for node_id, server in self.rafts.items():
-            news = server.term, server.last_log_index, server.next_index.copy()
-            if server.state == "leader" and self.replicated.get(node_id) != news:
-                self.replicated[node_id] = news
+            state = server.term, server.last_log_index, server.next_index.copy()
+            if server.state == "leader" and self.replicated.get(node_id) != state:
+                self.replicated[node_id] = state
                 self.nodes[node_id]._turn(partial(server.replicate_log, force=False))
                 self.deliver()
 
     def step(self) -> None:
-        body = self.mail[0]["body"]
-        if self.mail[0]["dest"] in self.nodes:
-            self.appended = body if "entries" in body else self.appended
-            super().step()
-        else:
-            self.mail.popleft()  # a killed node does not get it
+        if "entries" in self.mail[0]["body"]:
+            self.last_append = self.mail[0]["body"]
+        super().step()
 
     def sent(self, node: InProcessNode, message: Message) -> None:
         super().sent(node, message)
         src, dest, body = message["src"], message["dest"], message["body"]
-        is_old = "entries" in body and all(
-            shown(entry)[0] != body["term"] for entry in body["entries"]
-        )
-        if body["type"] in self.late and not (is_old or body.get("pre_vote") or self.lost(message)):
-            self.waiting.append(self.mail.pop())
-            self._tell_late(message, "did not arrive yet")
-        if dest in self.asking:
-            self._check_answer(src, dest, body)
-        elif body.get("vote_granted", body.get("granted")) is False and (
-            self.pre_votes or not body.get("pre_vote")
-        ):
-            why = refusal(self.rafts[src], self.rafts[dest], self.time)
-            self.tell(f"refused to vote for {dest}: {why}", src)
+        if self._should_delay(message):
+            self.delayed.append(self.mail.pop())
+            self._record_message(Kind.DELAY, "was delayed", message)
+        is_hidden = body.get("pre_vote") and not self.pre_votes
+        if dest in self.pending:
+            self._complete(src, dest, body)
+        elif body.get("vote_granted", body.get("granted")) is False and not is_hidden:
+            reason = self._why_vote_denied(src, dest)
+            self._record(Kind.OTHER, f"refused to vote for {dest}: {reason}", src)
         elif body.get("success") is False:
-            self.tell(f"refused the message of {dest}: {self._mismatch(src, dest)}", src)
+            reason = self._why_append_rejected(src, dest)
+            self._record(Kind.OTHER, f"rejected {dest}'s AppendEntries: {reason}", src)
         elif body.get("success"):
-            self._tell_mistaken(src, dest)
+            self._record_false_ack(src, dest)
 
-    def _mismatch(self, node_id: str, leader: str) -> str:
-        """Says why a follower refuses the last message of its leader."""
-        if (term := self.rafts[leader].term) < self.rafts[node_id].term:
-            return f"term {term} is over"
-        index, log = self.appended["prev_log_index"], self._view(node_id).log
+    def _should_delay(self, message: Message) -> bool:
+        body = message["body"]
+        if body["type"] not in self.delayed_types or body.get("pre_vote") or self.lost(message):
+            return False
+        terms = (EntryView.of(entry).term for entry in body.get("entries", ()))
+        return "entries" not in body or body["term"] in terms
+
+    # Recording steps
+
+    def _record(
+        self, kind: Kind, action: str, *subjects: str, violation: Invariant | None = None
+    ) -> None:
+        """Adds a step. Consecutive servers that do the same thing share one."""
+        if self.steps and self.steps[-1].action == action:
+            if {*subjects} <= {*self.steps[-1].subjects}:
+                return
+            if {*subjects} <= {*self.ids}:
+                subjects = tuple(dict.fromkeys([*self.steps.pop().subjects, *subjects]))
+        servers = {id: self._view(id) if id in self.rafts else None for id in self.ids}
+        time = self.time if self.lease_reads else None
+        delayed = [*dict.fromkeys(map(name_message, self.delayed))]
+        self.steps.append(ScenarioStep(kind, subjects, action, time, servers, delayed, violation))
+
+    def _record_message(self, kind: Kind, action: str, message: Message) -> None:
+        """Adds a step about a delayed message, unless a copy of the message already has one."""
+        name = name_message(message)
+        if not any(step.kind is kind and name in step.subjects for step in self.steps):
+            self._record(kind, action, name)
+
+    def _record_false_ack(self, follower: str, leader: str) -> None:
+        """Adds a step if a follower acknowledged a log prefix that differs from the leader's."""
+        end = self.last_append["prev_log_index"] + len(self.last_append["entries"])
+        pairs = zip(self._view(follower).log[:end], self._view(leader).log, strict=False)
+        conflicts = tuple(pair for pair in pairs if pair[0] != pair[1] and SNAPSHOT not in pair)
+        if not conflicts or (leader, conflicts) in self.false_acks:
+            return
+        self.false_acks.add((leader, conflicts))
+        if (self.steps[-1].kind, self.steps[-1].subjects) == (Kind.FALSE_ACK, (follower,)):
+            self.steps.pop()  # the new step covers a longer prefix
+        ours, theirs = map(name_entries, zip(*conflicts, strict=True))
+        conflict = f"has {ours} where {leader} has {theirs}"
+        action = f"acknowledged {leader}'s log up to index {end}, but {conflict}"
+        self._record(Kind.FALSE_ACK, action, follower)
+
+    def _why_vote_denied(self, voter_id: str, candidate_id: str) -> str:
+        voter, candidate = self.rafts[voter_id], self.rafts[candidate_id]
+        if self.time < getattr(voter, "sticky_until", self.time):
+            return "leader stickiness is still in effect"
+        if candidate.term < voter.term:
+            return f"term {candidate.term} is stale"
+        if voter.voted_for:
+            return f"it already voted for {voter.voted_for}"
+        return "its own log is more up-to-date"
+
+    def _why_append_rejected(self, follower: str, leader: str) -> str:
+        if (term := self.rafts[leader].term) < self.rafts[follower].term:
+            return f"term {term} is stale"
+        index, log = self.last_append["prev_log_index"], self._view(follower).log
         if index > len(log):
-            return f"{node_id} has no entry at index {index}"
-        terms = f"{log[index - 1][0]}, not of term {self.appended['prev_log_term']}"
-        return f"at index {index}, {node_id} has an entry of term {terms}"
+            return f"{follower} has no entry at index {index}"
+        terms = f"{log[index - 1].term}, not {self.last_append['prev_log_term']}"
+        return f"{follower}'s entry at index {index} has term {terms}"
 
-    def _tell_mistaken(self, node_id: str, leader: str) -> None:
-        """Tells if a follower confirms entries of its leader, but has others in their places."""
-        end = self.appended["prev_log_index"] + len(self.appended["entries"])
-        logs = self._view(node_id).log[:end], self._view(leader).log
-        pairs = [pair for pair in zip(*logs, strict=False) if len({*pair, SNAPSHOT}) == 3]
-        if pairs:
-            mine, theirs = map(names, zip(*pairs, strict=True))
-            but = f"but it has {mine} where {leader} has {theirs}"
-            did = f"confirmed that its log equals that of {leader} up to index {end}, {but}"
-            if not any(step.did.endswith(but) for step in self.steps):
-                last = self.steps[-1]
-                if last.who == (node_id,) and last.did.startswith("confirmed"):
-                    self.steps.pop()  # the new step says more
-                self.tell(did, node_id)
+    def _view(self, node_id: str) -> ServerView:
+        unreachable = [id for id in self.ids if self.is_cut(id, node_id)]
+        return ServerView.of(self.rafts[node_id], unreachable)
 
-    # Clients
+    # Client operations
 
-    def _begin(self, f: str) -> tuple[str, Body]:
-        """Notes the operation of a new client. Returns the client, and its request."""
-        begun = [op.f for op in self.history if op.type == "invoke"]
-        value = 1 + begun.count("write") if f == "write" else None
-        client = f"c{1 + len(begun)}"
-        self.asking[client] = Op(len(begun), "invoke", f, value, 0, len(self.history))
-        self.history.append(self.asking[client])
-        return client, {"type": f, "key": 1} | ({"value": value} if value else {})
+    def _invoke(self, node_id: str, body: Body) -> None:
+        """Sends a request from a new client, and adds it to the history."""
+        process = sum(op.type == "invoke" for op in self.history)
+        client = f"c{process + 1}"
+        op = Op(process, "invoke", body["type"], body.get("value"), 0, len(self.history))
+        self.pending[client] = op
+        self.history.append(op)
+        self.request(node_id, body, client)
+        self.deliver()
+        view = self._view(node_id)
+        lacks_majority = 2 * len(view.unreachable) >= len(self.ids)
+        if client in self.pending and view.role == "leader" and lacks_majority:
+            self._record(Kind.OTHER, "could not reach a majority, so the request waited", node_id)
 
-    def _end(self, client: str, body: Body) -> Op:
-        """Notes the answer to a client."""
-        op, code = self.asking.pop(client), body.get("code")
+    def _complete(self, node_id: str, client: str, body: Body) -> None:
+        """Adds a reply to the history, and checks that the history is still linearizable."""
+        op, code = self.pending.pop(client), body.get("code")
         value, index = op.value or body.get("value"), len(self.history)
         op = replace(op, type="fail" if code else "ok", value=value, index=index, error=code)
         self.history.append(op)
-        return op
+        if op.f == "write":
+            reply = f"writing x={value} {f'failed (error {code})' if code else 'succeeded'}"
+        elif code == UNAVAILABLE:
+            reply = f"no known leader (error {code})"
+        else:
+            reply = f"x={value}" if value else "x does not exist"
+        if op.f == "read" and node_id != self.read_node:
+            self._record(Kind.READ_FORWARDED, f"forwarded the read to {node_id}", self.read_node)
+        self._record(Kind.REPLY, f"replied to the client: {reply}", node_id)
+        if op.f == "read":
+            self._check_read(value)
 
-    # Properties
+    # Invariants
+
+    def _check_read(self, value: int | None) -> None:
+        writes = [op.value for op in self.history if op.f == "write" and op.type == "ok"]
+        self.last_read = ReadResult(value, writes[-1] if writes else None)
+        if analyse(self.history).valid is False:
+            result = f"read x={value}" if value else "found no x"
+            fact = f"x={writes[-1]} had been acknowledged" if writes else "that write had failed"
+            self._record_violation(Invariant.LINEARIZABILITY, f"{result}, but {fact}", "The client")
 
     def _end_turn(self, node_id: str) -> None:
-        """Tells and checks what a node did, before its messages leave."""
+        """Records and checks what a server did in a turn, before its messages are sent."""
         old, new = self.steps[-1].servers[node_id], self._view(node_id)
-        if old and (done := [*changes(node_id, old, new)]):
-            self.tell(join(done), node_id)
-        server = self.rafts[node_id]
+        if old:
+            kind, action = describe_turn(node_id, old, new)
+            if action:
+                self._record(kind, action, node_id)
         if new.role == "leader":
-            leaders = self.leaders.setdefault(new.term, [])
-            if node_id not in leaders:
-                leaders.append(node_id)
-                if leaders != [node_id]:
-                    self.tell(f"both led term {new.term}", *leaders, breaks=ONE_LEADER)
-        first = max(self.seen[node_id], new.log.count(SNAPSHOT)) + 1
+            self._check_election_safety(node_id, new.term)
+        self._check_state_machine_safety(node_id, snapshot_index=new.log.count(SNAPSHOT))
+
+    def _check_election_safety(self, leader: str, term: int) -> None:
+        leaders = self.leaders.setdefault(term, [])
+        if leader not in leaders:
+            leaders.append(leader)
+            if len(leaders) > 1:
+                action = f"are both leaders of term {term}"
+                self._record_violation(Invariant.ELECTION_SAFETY, action, *leaders)
+
+    def _check_state_machine_safety(self, node_id: str, snapshot_index: int) -> None:
+        server = self.rafts[node_id]
+        first = max(self.checked_index[node_id], snapshot_index) + 1
         for index in range(first, server.last_applied + 1):
             entry = server.log[index]
             if index > len(self.applied):
                 self.applied.append(entry)
-            elif self.applied[index - 1] != entry:
-                mine, theirs = names([shown(entry)]), names([shown(self.applied[index - 1])])
-                did = f"applied {mine} at index {index}, where another server applied {theirs}"
-                self.tell(did, node_id, breaks=SAME_ENTRIES)
+            elif (other := self.applied[index - 1]) != entry:
+                ours, theirs = (name_entries([EntryView.of(each)]) for each in (entry, other))
+                action = f"applied {ours} at index {index}, where another server applied {theirs}"
+                self._record_violation(Invariant.STATE_MACHINE_SAFETY, action, node_id)
                 break
-        self.seen[node_id] = server.last_applied
+        self.checked_index[node_id] = server.last_applied
 
-    def _check_answer(self, node_id: str, client: str, body: Body) -> None:
-        """Tells an answer, and checks what clients saw, as the bench does."""
-        op = self._end(client, body)
-        answer = f"x={op.value}" if op.value else "x was never written"
-        if op.f == "write":
-            answer += " is not written, and never will be (error 11)" if op.error else " is written"
-        elif op.error == NO_LEADER:
-            answer = "ask another server, for I know no leader"
-        if op.f == "read" and node_id != self.reader_asked:
-            self.tell(f"passed the read on to {node_id}", self.reader_asked)
-        self.tell(f"told the client: {answer}", node_id)
-        analysis = analyse(self.history)
-        if analysis.valid is False:
-            held = analysis.final_paths[0][-1].before
-            expected = "its write had failed" if held == NO_VALUE else f"x was {held}"
-            value = f"x={op.value}" if op.value else "that there is no x"
-            self.tell(f"read {value}, but {expected}", "The client", breaks=LINEARIZABLE)
+    def _record_violation(self, invariant: Invariant, action: str, *subjects: str) -> None:
+        self._record(Kind.VIOLATION, action, *subjects, violation=invariant)
 
 
-class RaftScene(Scene):
-    """The same with raft.py. The nodes keep their state in a folder. Some directions take time."""
+class RaftScenario(Scenario):
+    """A scenario for raft.py or a mutant of it, with each server's files in `folder`.
+
+    Recovery is disabled, since these servers never lose their disks.
+    """
 
     def __init__(
-        self, folder: Path, module: ModuleType = raft, size: int = 3, elected: bool = True,
-        pre_votes: bool = False, has_clock: bool = False,
-    ) -> None:  # fmt: skip
-        self.folder, self.pre_votes, self.has_clock = folder, pre_votes, has_clock
-        self.first_write: tuple[str, Body] = "", {}  # its client and its request
+        self,
+        folder: Path,
+        module: ModuleType = raft,
+        size: int = 3,
+        elected: bool = True,
+        pre_votes: bool = False,
+        lease_reads: bool = False,
+    ) -> None:
+        self.folder, self.pre_votes, self.lease_reads = folder, pre_votes, lease_reads
+        self.first_request: Body = {}  # client c1's, kept for `retry`
         super().__init__(module, size, elected)
 
-    def make(self, node_id: str, node: InProcessNode) -> Any:
-        node.random = turns(self.ids.index(node_id) / len(self.ids))
-        storage = self.module.Storage(str(self.folder))
-        server = self.module.Raft(node, storage, lease_reads=self.has_clock)
-        node.on_init(lambda: setattr(server, "recovery", None))  # these nodes never lose their disk
+    def make_server(self, node_id: str, node: InProcessNode) -> Any:
+        node.random = fixed_random(self.ids.index(node_id) / len(self.ids))
+        server = self.module.Raft(node, self.module.Storage(str(self.folder)), self.lease_reads)
+        node.on_init(lambda: setattr(server, "recovery", None))
         return server
 
-    def deliver(self) -> None:
-        World.deliver(self)  # a leader sends new entries at once
+    # Commands
 
     def start(self, *node_ids: str) -> None:
         with patch.object(self.module.Recovery, "advance"):
             super().start(*node_ids)
 
-    def _ask(self, node_id: str, body: Body, client: str) -> None:
-        if not self.first_write[0]:
-            self.first_write = client, {**body, "msg_id": self._msg_id + 1}
-        super()._ask(node_id, body, client)
-
-    def request(self, node_id: str, body: Body, client: str = "c1") -> int:
-        if self.late and body["type"] == "write":
-            self.time += raft.BATCH_FRACTION * raft.MIN_TIMEOUT  # so that the entry is sent at once
-        return super().request(node_id, body, client)
-
     def retry(self, node_id: str) -> None:
-        """The first client has missed its reply, and sends its request again, to this node."""
-        client, body = self.first_write
-        self.tell(f"asked {node_id} again to write x={body['value']}", "The first client")
-        self.request(node_id, body, client)
+        """Has the first client resend its write, as if the reply had been lost."""
+        action = f"retried its write of x={self.first_request['value']} at {node_id}"
+        self._record(Kind.REQUEST, action, "The first client")
+        self.request(node_id, self.first_request, "c1")
         self.deliver()
 
-    def kill(self, *node_ids: str) -> None:
-        """Kills these nodes, until they are started again."""
-        for node_id in node_ids:
-            self.last_logs[node_id] = self._view(node_id).log
-            self.rafts.pop(node_id).storage.db.close()
-            del self.nodes[node_id]
-        self.mail = type(self.mail)(m for m in self.mail if m["src"] not in node_ids)
-        self.tell("crashed", *node_ids)
-
     def wait(self, seconds: float | str = 1) -> None:
-        """Lets time pass, and delivers all messages but late ones."""
+        """Advances the clock, running timers and delivering all messages that are not delayed."""
         self.advance(float(seconds))
-        if self.has_clock:
-            self.tell("passed, with heartbeats where links work", "Time")
+        if self.lease_reads:
+            self._record(Kind.WAIT, "passed, with heartbeats on all working links", "Time")
 
     def wait_for_leader(self) -> None:
-        """Lets time pass until a term after the first one has a leader."""
+        """Advances the clock until a second term has a leader."""
         self.until(lambda: len(self.leaders) > 1)
 
     def compact(self, node_id: str) -> None:
-        """Lets this node replace all applied entries by a snapshot."""
+        """Makes a server replace all of its applied entries with a snapshot."""
         server = self.rafts[node_id]
         server.storage.snapshot_size = 0
         with patch.multiple(self.module, LOG_KEPT=0, MAX_LOG_KEPT=0):
@@ -489,13 +488,9 @@ class RaftScene(Scene):
             self.nodes[node_id]._turn(server.snapshots.compact_log)
 
     def campaign(self, node_id: str) -> None:
-        """Lets this node ask for votes in the next term; first for pre-votes if they are told.
-
-        If times do not matter, all promises to leaders have ended.
-        """
-        if not self.has_clock:
-            promises = (other.sticky_until for other in self.rafts.values())
-            self.time = max(self.time + 0.1, *promises)
+        """Makes a server start an election. Without leases, first waits out leader stickiness."""
+        if not self.lease_reads:
+            self.time = max(self.time + 0.1, *(each.sticky_until for each in self.rafts.values()))
         server = self.rafts[node_id]
         server.leader = server.leadership = None
         action = server.become_pre_candidate if self.pre_votes else server.become_candidate
@@ -503,61 +498,63 @@ class RaftScene(Scene):
         self.deliver()
 
     def elect(self, node_id: str) -> None:
-        """Lets this node campaign. The requests that were passed on before are not sent again."""
         for server in self.rafts.values():
-            server.forwarder.forwarded.clear()
+            server.forwarder.forwarded.clear()  # keeps earlier requests out of the new leader's log
         super().elect(node_id)
 
-    def beat(self, node_id: str) -> None:
-        """Lets this leader send its next heartbeats."""
+    def heartbeat(self, node_id: str) -> None:
         self.time += self.rafts[node_id].election_timeout / 2
         self.nodes[node_id]._turn(lambda: None)
         self.deliver()
 
-    def settle(self) -> None:
-        """Waits. The leader gets open requests again, but not answered ones: no step tells them."""
+    def _settle(self) -> None:
+        """Waits while the servers forward the pending requests to the leader."""
+        # Forwarding a completed request again would add a log entry that no step accounts for.
         for server in self.rafts.values():
             forwarded = server.forwarder.forwarded
-            server.forwarder.forwarded = deque(r for r in forwarded if r[1].client in self.asking)
+            server.forwarder.forwarded = deque(r for r in forwarded if r[1].client in self.pending)
         self.wait()
 
-    def _view(self, node_id: str) -> View:
-        view, server = super()._view(node_id), self.rafts[node_id]
-        if self.has_clock:
-            view = view._replace(times=(server.lease_end(), server.sticky_until))
-        is_hidden = view.role == "pre-candidate" and not self.pre_votes
-        return view._replace(role="follower") if is_hidden else view
+    # The network
+
+    def request(self, node_id: str, body: Body, client: str = "c1") -> int:
+        if body["type"] == "write" and (self.delayed_types or self.delayed):
+            # A leader batches entries for a follower that has not replied. Skip that wait.
+            self.time += raft.BATCH_FRACTION * raft.MIN_TIMEOUT
+        msg_id = super().request(node_id, body, client)
+        if client == "c1":
+            self.first_request = {**body, "msg_id": msg_id}
+        return msg_id
+
+    def deliver(self) -> None:
+        World.deliver(self)  # raft.py replicates new entries without waiting for a timer
 
     def step(self) -> None:
         message = self.mail[0]
         if self.pre_votes and message["body"].get("pre_vote") and message["body"].get("granted"):
-            self.tell(f"told {message['dest']} that it would vote for it", message["src"])
+            self._record(Kind.OTHER, f"granted {message['dest']} a pre-vote", message["src"])
         super().step()
 
     def sent(self, node: InProcessNode, message: Message) -> None:
         src, dest, body = message["src"], message["dest"], message["body"]
-        if body["type"] == "install_snapshot" and name_of(message) in map(name_of, self.waiting):
-            self.tell("sent its snapshot again", src)
-        if body["type"] == "forward":
+        if body["type"] == "install_snapshot":
+            if name_message(message) in map(name_message, self.delayed):
+                self._record(Kind.OTHER, "resent its snapshot", src)
+        elif body["type"] == "forward":
             for client, op, *_ in body["requests"]:
-                if client not in self.asking and "value" in op:
-                    self.tell(f"sent x={op['value']} again, to {dest}", src)
-                elif "value" in op:
-                    self.tell(f"passed x={op['value']} on to {dest}", src)
+                if op["type"] == "write":
+                    again = "" if client in self.pending else " again"
+                    self._record(Kind.OTHER, f"forwarded x={op['value']} to {dest}{again}", src)
         super().sent(node, message)
 
+    def _view(self, node_id: str) -> ServerView:
+        view, server = super()._view(node_id), self.rafts[node_id]
+        if self.lease_reads:
+            view = view._replace(deadlines=(server.lease_end(), server.sticky_until))
+        is_hidden = view.role == "pre-candidate" and not self.pre_votes
+        return view._replace(role="follower") if is_hidden else view
 
-def turns(place: float) -> Any:
-    """Numbers that are not random: of two nodes that hear no leader, the first campaigns first."""
-    return SimpleNamespace(uniform=lambda a, b: a + (b - a) * place, getrandbits=lambda bits: 7)
 
-
-def changed(module: ModuleType, old: str, new: str) -> ModuleType:
-    """Returns a copy of this module, with the text `new` in the place of `old`."""
-    source = Path(str(module.__file__)).read_text()
-    assert source.count(old) == 1, f"{module.__file__} has this {source.count(old)} times: {old}"
-    copy = ModuleType(f"changed_{module.__name__}")
-    copy.__file__ = module.__file__
-    sys.modules[copy.__name__] = copy  # dataclasses look for it
-    exec(compile(source.replace(old, new), str(module.__file__), "exec"), vars(copy))
-    return copy
+def fixed_random(fraction: float) -> Any:
+    """Returns a fake Random. The server with the lower fraction always times out first."""
+    return SimpleNamespace(uniform=lambda a, b: a + (b - a) * fraction, getrandbits=lambda bits: 7)
