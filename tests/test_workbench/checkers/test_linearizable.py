@@ -14,8 +14,14 @@ from typing import Any
 import pytest
 
 from test_workbench.support.findings import find, matches
-from workbench.checkers.linearizable import check, first_values
-from workbench.checkers.register import Assumptions, Register, Rule, analyse
+from workbench.checkers.linearizable import (
+    Assumptions,
+    Register,
+    Rule,
+    analyse,
+    check,
+    first_values,
+)
 from workbench.model.edn import Keyword, dumps
 from workbench.model.history import HistoryError, Op
 from workbench.model.options import CAS_MISMATCH

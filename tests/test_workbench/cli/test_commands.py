@@ -21,7 +21,7 @@ import pytest
 from test_workbench.support.findings import codes, find, matches, saved_findings
 from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable, started
 from workbench import explain
-from workbench.checkers.stats import stats
+from workbench.checkers.overall import stats
 from workbench.cli import check, command_line, report
 from workbench.cli import main as cli
 from workbench.clock import MILLISECOND, SECOND

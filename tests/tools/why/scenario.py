@@ -39,7 +39,7 @@ from tools.why.narration import (
     name_message,
 )
 from tools.world import InProcessNode, World
-from workbench.checkers.register import analyse
+from workbench.checkers.linearizable import analyse
 from workbench.model.history import Op
 
 UNAVAILABLE = 11  # the definite error that a server returns when it knows of no leader

@@ -28,9 +28,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from workbench.checkers.consistency import model_name
-from workbench.checkers.linearizable import first_values
-from workbench.checkers.register import Assumptions
+from workbench.checkers.elle.consistency_models import model_name
+from workbench.checkers.linearizable import Assumptions, first_values
 from workbench.cli.arguments import Parser, count, models
 from workbench.cli.flags import LENIENT_HELP
 from workbench.model import edn

@@ -29,7 +29,7 @@ from workbench.model.options import (
 )
 from workbench.run.nemesis import FAULTS, PARTITION_KINDS, SIMULATION_FAULTS
 from workbench.workloads import WORKLOADS
-from workbench.workloads.topology import TOPOLOGIES
+from workbench.workloads.broadcast import TOPOLOGIES
 
 DESCRIPTION = """\
 Tests a program, as the real Maelstrom does, but without a JVM:

@@ -11,7 +11,7 @@ from html import escape
 from itertools import accumulate, pairwise
 from textwrap import wrap
 
-from workbench.checkers.register import Analysis
+from workbench.checkers.linearizable import Analysis
 from workbench.model.finding import Finding
 from workbench.model.history import Operation, shorten, show
 from workbench.model.record import Record

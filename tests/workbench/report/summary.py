@@ -102,7 +102,7 @@ def safety_warnings(findings: Sequence[Finding]) -> str:
 def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
     """Yields the text to print after a run. A cause precedes its effects."""
     if table := summary(record.history, record.results):
-        yield "\n".join(["", *table, *filter(None, [workload_of(record.options).remark]), ""])
+        yield "\n".join(["", *table, *filter(None, [workload_of(record.options).legend]), ""])
     for finding in findings:
         text = render(finding, record)
         yield f"{text}\n" if finding.severity == "cause" else text

@@ -44,7 +44,7 @@ from workbench.run.program import RUN_STAND_INS, replaced
 from workbench.run.services import Services, connect
 from workbench.run.validation import Validator, setup_failure
 from workbench.workloads import check_run, client_timeout, workload_of
-from workbench.workloads.workload import Extras, Next, Worker
+from workbench.workloads.workload import Extras, Invocation, Worker
 
 MAX_RECORDED_TIMEOUTS = 200
 MAX_BURST_SECONDS = 0.5  # the operations of this much time may start together
@@ -233,9 +233,9 @@ class Runner:
                 if step.client % len(self._workers) == worker.thread:
                     await until(self._start_time + step.time)
                     try:
-                        if not self.workload.knows(step.f):
+                        if not self.workload.supports(step.f):
                             raise LookupError
-                        await self._perform_step(Next(worker, step.f, step.value))
+                        await self._perform_step(Invocation(worker, step.f, step.value))
                     except (AttributeError, LookupError, TypeError, ValueError) as error:
                         raise Aborted(
                             "unknown-operation",
@@ -245,7 +245,7 @@ class Runner:
 
         await self.tasks.run_all(map(do, self._workers))
 
-    async def _perform_step(self, operation: Next) -> None:
+    async def _perform_step(self, operation: Invocation) -> None:
         """Performs an operation, and records it as a step that --operations can replay."""
         worker, f, value, _ = operation
         self.record.steps.append(ScheduledOp(now() - self._start_time, worker.thread, f, value))
@@ -255,7 +255,7 @@ class Runner:
         """Starts up to `count` operations, as far as suitable workers are free."""
         for _ in range(count):
             free = [worker for worker in self._workers if worker.thread not in self._busy]
-            if free and (operation := self.workload.next(free, self._workers, now())):
+            if free and (operation := self.workload.next_invocation(free, self._workers, now())):
                 self._busy.add(operation.worker.thread)
                 self.tasks.start(self._perform_step(operation))
 

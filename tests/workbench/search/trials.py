@@ -68,7 +68,7 @@ def draw(given: Options, rng: Random, startup: float = 0, min_size: float = 1) -
     )
     if nemesis:
         test = replace(test, nemesis_interval=rounded(seconds * rng.choice([0.1, 0.25, 0.5])))
-    if WORKLOADS[given.workload].knows("txn"):
+    if WORKLOADS[given.workload].supports("txn"):
         test = replace(
             test,
             key_count=rng.choice([1, 2, given.key_count]),

@@ -10,7 +10,7 @@ import sys
 from abc import ABCMeta
 from collections.abc import Iterator, Mapping, Sequence
 
-from workbench.checkers.verdicts import history_verdict, run_verdict
+from workbench.checkers.overall import history_verdict, run_verdict
 from workbench.model.history import Op, clients
 from workbench.model.options import Options, Settings
 from workbench.model.protocol import Body

@@ -16,7 +16,7 @@ from workbench.model import edn
 from workbench.model.history import Op, clients, paired
 from workbench.model.protocol import Client
 from workbench.model.verdict import Verdict, get, reason
-from workbench.workloads.workload import Next, Worker, Workload
+from workbench.workloads.workload import Invocation, Worker, Workload
 
 
 class Echo(Workload):
@@ -25,8 +25,12 @@ class Echo(Workload):
     name = "echo"
     is_stateful = False
 
-    def next(self, free: Sequence[Worker], workers: Sequence[Worker], now: float) -> Next:
-        return Next(self.random.choice(free), "echo", f"Please echo {self.random.randrange(128)}")
+    def next_invocation(
+        self, free: Sequence[Worker], workers: Sequence[Worker], now: float
+    ) -> Invocation:
+        return Invocation(
+            self.random.choice(free), "echo", f"Please echo {self.random.randrange(128)}"
+        )
 
     async def echo(self, client: Client, payload: str) -> Any:
         """Returns the whole reply, as in Maelstrom's history."""

@@ -50,8 +50,8 @@ from workbench.model.history import Op
 from workbench.model.options import Settings
 from workbench.model.protocol import Body, Client, Crashed, Malformed
 from workbench.model.verdict import Verdict
-from workbench.workloads.transactional import Transactions, consists_of
-from workbench.workloads.workload import Do, Next, Worker, Workload, expect_integer
+from workbench.workloads.txn import Transactions, consists_of
+from workbench.workloads.workload import Do, Invocation, Worker, Workload, expect_integer
 
 Offsets = dict[str, int]  # by key
 ASSIGN_PROBABILITY = 1 / 64  # an assign precedes an operation
@@ -70,20 +70,20 @@ class Kafka(Workload):
 
     name = "kafka"
     service = "lin-kv"
-    remark = "crash: a client, not a node, ended and began anew. assign: it chose its keys."
+    legend = "crash: a client, not a node, ended and began anew. assign: it chose its keys."
     may_all_fail = frozenset({"crash", "debug-topic-partitions"})
     reads = frozenset({"assign"})
     final_operation = "poll"
 
     @classmethod
-    def knows(cls, f: str) -> bool:
+    def supports(cls, f: str) -> bool:
         """Jepsen's own tests of Kafka have two more operations."""
-        return super().knows(f) or f in ("subscribe", "txn")
+        return super().supports(f) or f in ("subscribe", "txn")
 
     @classmethod
     def has(cls, op: Op) -> bool:
         """Returns whether the workload has an operation like this one."""
-        return cls.knows(op.f) and (op.f != "txn" or consists_of(op, ":send", ":poll"))
+        return cls.supports(op.f) and (op.f != "txn" or consists_of(op, ":send", ":poll"))
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         super().__init__(rng, settings)
@@ -95,21 +95,23 @@ class Kafka(Workload):
         self._sent: Offsets = {}
         self._polled: Offsets = {}
 
-    def next(self, free: Sequence[Worker], workers: Sequence[Worker], now: float) -> Next:
+    def next_invocation(
+        self, free: Sequence[Worker], workers: Sequence[Worker], now: float
+    ) -> Invocation:
         worker = self.round_robin(free)
         if now >= self._next_crash:
             max_interval = 2 * MEAN_CRASH_INTERVAL_SECONDS / len(workers)
             self._next_crash = now + self.random.uniform(0, max_interval)
-            return Next(worker, "crash")
+            return Invocation(worker, "crash")
         f, key, message = self._next_micro_op
         if self.random.random() < ASSIGN_PROBABILITY:
             return self._assignment(worker, str(key))
         self._next_micro_op = self._transactions.micro_op("send")
         if f == "send":
-            return Next(worker, "send", [[SEND, str(key), message]])
-        return Next(worker, "poll", [[POLL]])
+            return Invocation(worker, "send", [[SEND, str(key), message]])
+        return Invocation(worker, "poll", [[POLL]])
 
-    def _assignment(self, worker: Worker, key: str) -> Next:
+    def _assignment(self, worker: Worker, key: str) -> Invocation:
         """Returns an assign of `key`, and sometimes also of the keys with unpolled messages."""
         unseen = {
             key: {Keyword("polled"): self._polled.get(key, -1), Keyword("sent"): sent}
@@ -117,10 +119,10 @@ class Kafka(Workload):
             if sent > self._polled.get(key, -1)
         }
         if not unseen or self.random.random() >= CATCH_UP_PROBABILITY:
-            return Next(worker, "assign", [key], {})
+            return Invocation(worker, "assign", [key], {})
         details = {int(key): unseen[key] for key in sorted_keys(unseen)}
         keys = [*dict.fromkeys([*unseen, key])]
-        return Next(worker, "assign", keys, {Keyword("unseen"): details})
+        return Invocation(worker, "assign", keys, {Keyword("unseen"): details})
 
     async def crash(self, client: Client, value: None) -> None:
         raise Crashed

@@ -29,12 +29,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from workbench.checkers import linearizable
-from workbench.checkers.register import Assumptions
+from workbench.checkers.linearizable import Assumptions
 from workbench.model.history import Op
 from workbench.model.options import Settings
 from workbench.model.protocol import Client
 from workbench.model.verdict import Verdict
-from workbench.workloads.workload import Next, Worker, Workload
+from workbench.workloads.workload import Invocation, Worker, Workload
 
 PROCESS_LIMIT = 20  # a key is retired after so many processes, as in Jepsen's register test
 VALUE_COUNT = 5
@@ -64,7 +64,9 @@ class LinKv(Workload):
         # Operations that start at one moment are all reads, or all updates.
         self._is_read, self._last_time = False, -1.0
 
-    def next(self, free: Sequence[Worker], workers: Sequence[Worker], now: float) -> Next | None:
+    def next_invocation(
+        self, free: Sequence[Worker], workers: Sequence[Worker], now: float
+    ) -> Invocation | None:
         # Each half keeps its share of the rate, even if its workers are all busy. Reads follow
         # updates, since a lost update that is soon replaced would never be seen.
         if now != self._last_time:
@@ -75,10 +77,10 @@ class LinKv(Workload):
         worker = self.random.choice(candidates)
         key = self._current_key(worker.thread // self._group_size, workers)
         if self._is_read:
-            return Next(worker, "read", [key, None])
+            return Invocation(worker, "read", [key, None])
         f = self.random.choice(["write", "cas", "cas"])
         old, new = self.random.sample(range(VALUE_COUNT), 2)
-        return Next(worker, f, [key, new if f == "write" else [old, new]])
+        return Invocation(worker, f, [key, new if f == "write" else [old, new]])
 
     def _is_reader(self, worker: Worker) -> bool:
         return worker.thread % self._group_size < self._group_size // 2

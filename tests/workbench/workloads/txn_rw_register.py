@@ -20,10 +20,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from workbench.checkers import rw_register
+from workbench.checkers.elle import rw_register
 from workbench.model.history import Op
 from workbench.model.verdict import Verdict
-from workbench.workloads.transactional import Transactional
+from workbench.workloads.txn import Transactional
 
 
 class TxnRwRegister(Transactional):

@@ -29,7 +29,7 @@ class Worker:
     process: int
 
 
-class Next(NamedTuple):
+class Invocation(NamedTuple):
     """An operation to do."""
 
     worker: Worker
@@ -51,7 +51,7 @@ class Workload(ABC):
     reads: ClassVar[frozenset[str]] = frozenset()
     # The kinds of operations that may all fail. Every other kind needs at least one ok.
     may_all_fail: ClassVar[frozenset[str]] = frozenset()
-    remark: ClassVar[str] = ""  # explains the names of operations in the results
+    legend: ClassVar[str] = ""  # explains the names of operations in the results
     service: ClassVar[str] = ""  # the service in which nodes may keep their data; "" for none
     is_linearizable: ClassVar[bool] = False  # whether each read must find the latest write
     is_stateful: ClassVar[bool] = True  # whether nodes must remember what clients sent
@@ -67,10 +67,10 @@ class Workload(ABC):
     @classmethod
     def has(cls, op: Op) -> bool:
         """Returns whether the workload has an operation like this one."""
-        return cls.knows(op.f)
+        return cls.supports(op.f)
 
     @classmethod
-    def knows(cls, f: str) -> bool:
+    def supports(cls, f: str) -> bool:
         """Returns whether `f` names an operation, which is a coroutine that a subclass adds."""
         is_operation = iscoroutinefunction(getattr(cls, f, None)) and not hasattr(Workload, f)
         return is_operation or f in cls.may_all_fail
@@ -88,12 +88,14 @@ class Workload(ABC):
         """Draws f and value of an operation, for the worker whose turn it is."""
         raise NotImplementedError
 
-    def next(self, free: Sequence[Worker], workers: Sequence[Worker], now: float) -> Next | None:
+    def next_invocation(
+        self, free: Sequence[Worker], workers: Sequence[Worker], now: float
+    ) -> Invocation | None:
         """Draws the next operation and its worker; None if only busy workers may do it.
 
         `now` is in seconds since the start of the run.
         """
-        return Next(self.round_robin(free), *self.draw())
+        return Invocation(self.round_robin(free), *self.draw())
 
     async def finish(self, threads: Sequence[Do]) -> None:
         """Does the last operations of all threads, when the nodes have recovered."""

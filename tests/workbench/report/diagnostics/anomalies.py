@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from workbench.checkers.register import NO_VALUE
+from workbench.checkers.linearizable import NO_VALUE
 from workbench.model.finding import Code
 from workbench.model.history import show
 from workbench.report.diagnostics.template import Fields, Template, case, joined

@@ -31,14 +31,14 @@ from itertools import pairwise
 from typing import Any
 
 from workbench.checkers.clojure import in_hash_set_order
-from workbench.checkers.cycles import RW, WR, WW, Graph
 from workbench.checkers.elle import (
     Evidence,
     Versions,
     decide,
     non_cycle_anomalies,
 )
-from workbench.checkers.transactions import Transactions, Txn, show, transactions
+from workbench.checkers.elle.graph import RW, WR, WW, Graph
+from workbench.checkers.elle.transactions import Transactions, Txn, show, transactions
 from workbench.model.edn import Symbol
 from workbench.model.finding import Finding
 from workbench.model.history import HistoryError, Op, Pair

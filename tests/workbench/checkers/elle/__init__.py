@@ -46,8 +46,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from workbench.checkers import consistency, cycles
-from workbench.checkers.cycles import (
+from workbench.checkers.elle import consistency_models as consistency
+from workbench.checkers.elle import graph as cycles
+from workbench.checkers.elle.graph import (
     CYCLE_EDGES,
     EDGE_NAMES,
     PROCESS,
@@ -58,7 +59,7 @@ from workbench.checkers.cycles import (
     Access,
     Graph,
 )
-from workbench.checkers.transactions import Transactions, Txn
+from workbench.checkers.elle.transactions import Transactions, Txn
 from workbench.model.edn import Keyword, identity, keyed
 from workbench.model.finding import Finding
 from workbench.model.history import HistoryError, Op, clients, paired

@@ -41,14 +41,20 @@ from functools import partial
 from itertools import accumulate
 from typing import Any
 
-from workbench.checkers.cycles import RW, WR, WW, Graph, components
 from workbench.checkers.elle import (
     Evidence,
     Versions,
     decide,
     non_cycle_anomalies,
 )
-from workbench.checkers.transactions import Transactions, Txn, external_mops, show, transactions
+from workbench.checkers.elle.graph import RW, WR, WW, Graph, components
+from workbench.checkers.elle.transactions import (
+    Transactions,
+    Txn,
+    external_mops,
+    show,
+    transactions,
+)
 from workbench.model.finding import Finding
 from workbench.model.history import HistoryError, Op, Pair
 from workbench.model.verdict import Verdict, reason, type_change, warning

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from workbench.checkers.consistency import WEAKER_MODELS
+from workbench.checkers.elle.consistency_models import WEAKER_MODELS
 from workbench.model.history import Pair
 
 WW, WR, RW, PROCESS, REALTIME = 1, 2, 4, 8, 16
