@@ -167,7 +167,7 @@ def examples() -> Iterator[tuple[Finding, Record]]:
         for each in group:
             record = record_of(anomalies.history(each.text), has_clients=workload == "lin-kv")
             yield find(each.check(workload).findings, each.code, **each.fields), record
-    for *_, exchange in [*raft_messages.VIOLATIONS, *raft_messages.FOREIGN]:
+    for *_, exchange in [*raft_messages.VIOLATIONS, *raft_messages.UNKNOWN_FORMATS]:
         record = raft_messages.recorded(*exchange)
         yield next(raft.check(record)), record
     journal = Journal(Envelope(id, "", "", 0, "", body) for id, body in enumerate(BODIES))

@@ -1,12 +1,12 @@
-"""The rules of elections (section 5.2): one vote in a term, and one leader with a majority."""
+"""Leader election (§5.2): one vote per node and term, and one leader, elected by a majority."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
+from typing import NamedTuple
 
-from workbench.checkers.raft.knowledge import Knowledge
-from workbench.checkers.raft.traffic import (
+from workbench.checkers.raft.messages import (
     AppendEntries,
     Message,
     RequestVote,
@@ -14,62 +14,108 @@ from workbench.checkers.raft.traffic import (
     violation,
 )
 from workbench.model.finding import Finding
+from workbench.model.history import node_faults
+from workbench.model.record import Record
+
+
+class Delivered(NamedTuple):
+    """How much of a leader's log has been delivered to a follower."""
+
+    term: int  # the leader's term
+    last_index_in_term: int = 0  # the highest index of an entry created in that term
+    last_index: int = 0
+
+
+class Knowledge:
+    """Upper bounds on what each node can know, given the messages that it has received."""
+
+    def __init__(self, record: Record) -> None:
+        changes = node_faults(record.history)
+        self._restarts = [(time, node) for time, node, change in changes if change == "started"]
+        self.latest_term = defaultdict[str, int](int)  # by node
+        self.delivered: dict[tuple[str, str], Delivered] = {}  # by (leader, follower)
+
+    def on_send(self, message: Message) -> None:
+        self.latest_term[message.src] = max(self.latest_term[message.src], message.term)
+
+    def on_receive(self, message: Message) -> None:
+        # Any message, even of an unknown type, could reveal the latest term that its sender knows.
+        terms = self.latest_term
+        terms[message.dest] = max(terms[message.dest], terms[message.src])
+        if isinstance(message, AppendEntries):
+            self._deliver(message)
+
+    def _deliver(self, append: AppendEntries) -> None:
+        link = append.src, append.dest
+        old = self.delivered.get(link)
+        if not old or old.term < append.term:
+            old = Delivered(append.term)
+        if old.term == append.term:
+            in_term = [index for index, term in append.terms.items() if term == append.term]
+            self.delivered[link] = Delivered(
+                append.term,
+                last_index_in_term=max([old.last_index_in_term, *in_term]),
+                last_index=max(old.last_index, append.last_index),
+            )
+
+    def restarted_between(self, earlier: Message, later: Message) -> bool:
+        """Returns whether the sender of two messages restarted between them."""
+        restarts = (time for time, node in self._restarts if node == later.src)
+        return any(earlier.time < time < later.time for time in restarts)
 
 
 class Elections:
-    """Notes who campaigns, votes and leads in each term."""
+    """Tracks the candidates, votes and leader of each term."""
 
     def __init__(self, knowledge: Knowledge) -> None:
         self._knowledge = knowledge
-        self.voters = set[str]()  # the nodes that have campaigned; others may be learners
-        self.campaigns: dict[tuple[int, str], RequestVote] = {}  # by term and candidate: the first
-        self.first_appends: dict[int, AppendEntries] = {}  # by term; the sender is its leader
-        self._campaign_terms: dict[str, int] = {}  # by candidate: the latest one
-        self._votes: dict[tuple[int, str], tuple[str, Message]] = {}  # by term and voter: for whom
-        self._backers = defaultdict[tuple[int, str], set[str]](set)  # by term and candidate
+        self.voters = set[str]()  # the nodes that have campaigned; the others may be learners
+        self.campaigns: dict[tuple[int, str], RequestVote] = {}  # first by (term, candidate)
+        self.first_appends: dict[int, AppendEntries] = {}  # by term; identifies the leader
+        self._latest_campaign_term: dict[str, int] = {}  # by candidate
+        self._votes_cast: dict[tuple[int, str], tuple[str, Message]] = {}  # by (term, voter)
+        self._votes_received = defaultdict[tuple[int, str], set[str]](set)  # by (term, candidate)
 
-    def send(self, message: Message) -> Iterator[Finding]:
+    def on_send(self, message: Message) -> Iterator[Finding]:
         if isinstance(message, RequestVote):
             self.campaigns.setdefault((message.term, message.src), message)
-            self._campaign_terms[message.src] = message.term
+            self._latest_campaign_term[message.src] = message.term
             self.voters.add(message.src)
-        elif isinstance(message, VoteResult) and self.campaign_backed_by(message):
-            yield from self._check_vote(message, message.dest)
+        elif isinstance(message, VoteResult) and self.campaign_voted_for(message):
+            yield from self._check_single_vote(message, message.dest)
         elif isinstance(message, AppendEntries):
-            yield from self._check_leader(message)
+            yield from self._check_single_leader(message)
 
-    def receive(self, message: Message) -> None:
-        """A vote that names no request may count in its own term, or in the latest campaign."""
+    def on_receive(self, message: Message) -> None:
         if isinstance(message, VoteResult) and message.granted:
             request, candidate = message.request, message.dest
-            latest_term = self._campaign_terms.get(candidate, message.term)
+            # Without in_reply_to, the vote may be for its own term or for the latest campaign.
+            latest_term = self._latest_campaign_term.get(candidate, message.term)
             for term in [request.term] if request else [message.term, latest_term]:
-                self._backers[term, candidate].add(message.src)
+                self._votes_received[term, candidate].add(message.src)
 
-    def campaign_backed_by(self, vote: VoteResult) -> RequestVote | None:
-        """Returns the campaign that gets this vote; None if it is refused, or if that is unsure.
-
-        A vote of raft.py has the field `granted`. It names no request, but its term is reliable.
-        """
-        is_of_term = vote.request.term == vote.term if vote.request else "granted" in vote.body
-        is_certain = vote.granted is True and is_of_term
+    def campaign_voted_for(self, vote: VoteResult) -> RequestVote | None:
+        """Returns the campaign that a vote is granted to, or None if it is denied or ambiguous."""
+        # raft.py's votes, which use the field "granted", have no in_reply_to but a reliable term.
+        is_same_term = vote.request.term == vote.term if vote.request else "granted" in vote.body
+        is_certain = vote.granted is True and is_same_term
         return self.campaigns.get((vote.term, vote.dest)) if is_certain else None
 
-    def _check_vote(self, vote: Message, candidate: str) -> Iterator[Finding]:
-        """A node votes once in a term."""
+    def _check_single_vote(self, vote: Message, candidate: str) -> Iterator[Finding]:
+        """A node votes for at most one candidate per term."""
         voter, term = vote.src, vote.term
-        first_choice, first_vote = self._votes.setdefault((term, voter), (candidate, vote))
+        first_choice, first_vote = self._votes_cast.setdefault((term, voter), (candidate, vote))
         if first_choice != candidate:
-            has_restarted = self._knowledge.has_restarted(first_vote, vote)
+            restarted = self._knowledge.restarted_between(first_vote, vote)
             yield violation(
-                "vote-persisted" if has_restarted else "vote-once",
+                "vote-persisted" if restarted else "vote-once",
                 [voter, first_choice, candidate],
                 [first_vote, vote],
                 term=term,
             )
 
-    def _check_leader(self, append: AppendEntries) -> Iterator[Finding]:
-        """A term has one leader."""
+    def _check_single_leader(self, append: AppendEntries) -> Iterator[Finding]:
+        """Election Safety: at most one leader is elected per term."""
         first = self.first_appends.setdefault(append.term, append)
         if first.src != append.src:
             leaders, proof = [first.src, append.src], [first, append]
@@ -78,17 +124,17 @@ class Elections:
             yield from self._check_majority(campaign, append)
 
     def _check_majority(self, campaign: RequestVote, append: AppendEntries) -> Iterator[Finding]:
-        """A leader has the votes of a majority."""
+        """A candidate becomes leader only with votes from a majority."""
         leader, term = append.src, append.term
-        backers, majority = {leader, *self._backers[term, leader]}, len(self.voters) // 2 + 1
-        if len(backers) < majority:
+        votes, majority = {leader, *self._votes_received[term, leader]}, len(self.voters) // 2 + 1
+        if len(votes) < majority:
             yield violation(
                 "majority-vote",
                 [leader],
                 [campaign, append],
                 term=term,
-                votes=sorted(backers),
-                others=sorted(self.voters - backers),
+                votes=sorted(votes),
+                others=sorted(self.voters - votes),
             )
-        elif len(backers) == majority:  # so it has counted its own vote
-            yield from self._check_vote(append, leader)
+        elif len(votes) == majority:  # the leader must have counted its own vote
+            yield from self._check_single_vote(append, leader)

@@ -1,4 +1,4 @@
-"""Rules without which a Raft stands still, or loses its leader, though no answer is wrong."""
+"""Liveness: bugs that stall replication or depose a healthy leader without corrupting data."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
-from workbench.checkers.raft.traffic import (
+from workbench.checkers.raft.messages import (
     AppendEntries,
     AppendResult,
     Message,
@@ -20,39 +20,40 @@ from workbench.model.history import node_faults
 from workbench.model.record import Record
 
 RPCS = "request_vote", "append_entries"
-MESSAGES_OF_A_HABIT = 10  # fewer may be an accident
-MAX_ELECTION_TIMEOUT = 5 * SECOND  # the tutorial's longest one is shorter
-MAX_STALL_SHARE = 1 / 4  # of a follower's silence, in which the leader sent nothing to anyone
+MIN_OCCURRENCES = 10  # fewer could be a coincidence
+MAX_ELECTION_TIMEOUT = 5 * SECOND  # longer than any timeout in the tutorial
+# A leader that sent nothing at all for this fraction of a follower's wait may have been stalled.
+MAX_STALL_FRACTION = 1 / 4
 
 
 def violations(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
-    """Yields the violations of the rules that Raft needs to make progress."""
-    yield from _check_retries(messages)
+    """Yields a warning for each liveness bug that the messages prove."""
+    yield from _check_backtracking(messages)
     yield from _check_next_index(messages)
     if not any(node_faults(record.history)):  # a kill or a pause explains any silence
         yield from _check_heartbeats(messages)
 
 
-def _check_retries(messages: Sequence[Message]) -> Iterator[Finding]:
-    """After a refusal, a leader sends earlier entries (5.3), or a snapshot."""
-    # By leader and follower: refusals of one index. Each arrived before the next try left.
+def _check_backtracking(messages: Sequence[Message]) -> Iterator[Finding]:
+    """After a rejection, a leader must retry with earlier entries or a snapshot (§5.3)."""
+    # By (leader, follower): rejections of the same index, each received before the next attempt.
     streaks = defaultdict[tuple[str, str], list[AppendResult]](list)
-    last_try = dict[tuple[str, str], tuple[int, int]]()  # its term and its previous index
+    last_attempt = dict[tuple[str, str], tuple[int, int]]()  # (term, prev_index)
     for result in messages:
         if result.is_snapshot:
             streaks[result.src, result.dest].clear()
         if not (isinstance(result, AppendResult) and result.append and result.envelope.received_at):
             continue
         append, link = result.append, (result.dest, result.src)
-        streak, this_try = streaks[link], (append.term, append.prev_index)
-        is_refusal = result.success is False and not result.has_excuse
-        if not is_refusal or last_try.get(link) != this_try:
+        streak, attempt = streaks[link], (append.term, append.prev_index)
+        is_rejection = result.success is False and not result.may_state_reason
+        if not is_rejection or last_attempt.get(link) != attempt:
             streak.clear()
-        last_try[link] = this_try
-        knew_last_refusal = not streak or streak[-1].envelope.received_at[0] < append.time
-        if is_refusal and append.entries and knew_last_refusal:
+        last_attempt[link] = attempt
+        saw_last_rejection = not streak or streak[-1].envelope.received_at[0] < append.time
+        if is_rejection and append.entries and saw_last_rejection:
             streak.append(result)
-            if len(streak) == MESSAGES_OF_A_HABIT:
+            if len(streak) == MIN_OCCURRENCES:
                 yield violation(
                     "no-backtracking",
                     link,
@@ -63,7 +64,7 @@ def _check_retries(messages: Sequence[Message]) -> Iterator[Finding]:
 
 
 def _check_next_index(messages: Sequence[Message]) -> Iterator[Finding]:
-    """The terms in a log never fall, so no entry comes before one of term 0."""
+    """Terms in a log never decrease, so no real entry can precede the placeholder of term 0."""
     appends = [message for message in messages if isinstance(message, AppendEntries)]
     starts = (append.prev_index for append in appends if append.prev_term == 0)
     start = min(starts, default=-math.inf)
@@ -74,10 +75,10 @@ def _check_next_index(messages: Sequence[Message]) -> Iterator[Finding]:
 
 
 def _check_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
-    """A leader sends heartbeats to each follower, so that none campaigns (5.2)."""
-    latest = dict[tuple[str, str], Message]()  # by sender and receiver
-    acks = dict[str, AppendResult]()  # by follower: the last one that reached its leader
-    append_times = defaultdict[tuple[int, str], list[int]](list)  # by term and leader
+    """A leader must send heartbeats to every follower to prevent elections (§5.2)."""
+    latest = dict[tuple[str, str], Message]()  # by (src, dest)
+    acks = dict[str, AppendResult]()  # each follower's last ack that reached its leader
+    append_times = defaultdict[tuple[int, str], list[int]](list)  # by (term, leader)
     for message in messages:
         latest[message.src, message.dest] = message
         if isinstance(message, AppendEntries):
@@ -91,13 +92,14 @@ def _check_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
 
 
 def _check_silence(append: Message, campaign: Message, times: list[int]) -> Iterator[Finding]:
-    """A follower campaigns after its leader's last append. `times` are of all the leader's appends.
+    """Checks the gap between the last AppendEntries to a follower and that follower's campaign.
 
-    The leader is accused only if it served others all the while: else it may have stalled.
+    `times` holds the send times of all the leader's AppendEntries. The gap is a bug only if the
+    leader kept serving other followers throughout; otherwise its process may have stalled.
     """
     silence, later = campaign.time - append.time, [time for time in times if time > append.time]
     stall = max(end - start for start, end in pairwise([append.time, *later, campaign.time]))
-    if len(later) >= MESSAGES_OF_A_HABIT and stall < MAX_STALL_SHARE * silence:
+    if len(later) >= MIN_OCCURRENCES and stall < MAX_STALL_FRACTION * silence:
         yield violation(
             "missing-heartbeats",
             [append.src, campaign.src],
@@ -109,15 +111,15 @@ def _check_silence(append: Message, campaign: Message, times: list[int]) -> Iter
 
 
 def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
-    """Notes the longest time in which a voter had no leader, but did not campaign (5.2).
+    """Yields a note if a voter went a long time without a leader and did not campaign (§5.2).
 
-    That breaks no rule, since a Raft may have a long election timeout.
+    This is not a violation, because an implementation may choose a long election timeout.
     """
     voters = {message.src for message in messages if isinstance(message, RequestVote)}
-    times = {voter: [record.metadata.start] for voter in voters}  # when each took part
+    times = {voter: [record.metadata.start] for voter in voters}  # when each sent an RPC
     for message in messages:
-        takes_part = message.is_snapshot or message.envelope.type.startswith(RPCS)
-        if takes_part and message.src in voters:
+        is_rpc = message.is_snapshot or message.envelope.type.startswith(RPCS)
+        if is_rpc and message.src in voters:
             times[message.src].append(message.time)
     waits = [(end - start, end, voter) for voter in voters for start, end in pairwise(times[voter])]
     wait, end, voter = max(waits, default=(0, 0, ""))
@@ -125,6 +127,6 @@ def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
         return
     arrivals = [time for sent in record.messages if sent.dest == voter for time in sent.received_at]
     count = sum(end - wait < time < end for time in arrivals)
-    if count >= MESSAGES_OF_A_HABIT:
+    if count >= MIN_OCCURRENCES:
         details = {"wait": wait, "received": count}
         yield Finding("no-election", "note", [voter], time=end, details=details)

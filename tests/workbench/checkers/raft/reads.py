@@ -1,4 +1,4 @@
-"""The rule of reads (section 8): a node that answers one must know of the writes that are done."""
+"""Linearizable reads (§8): a node that serves a read must know of every completed write."""
 
 from __future__ import annotations
 
@@ -6,29 +6,29 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 
-from workbench.checkers.raft.traffic import Message, violation
+from workbench.checkers.raft.messages import Message, violation
 from workbench.model.finding import Finding
 from workbench.model.protocol import SERVICE_TYPES
 
-VectorClock = dict[str, int]  # by node: the time of its latest message that one may have heard of
+VectorClock = dict[str, int]  # by node: the send time of its latest causally preceding message
 
 
 class Reads:
-    """Finds a read that is answered although it does not *happen after* an earlier write (Lamport).
+    """Finds a read whose reply is causally independent of an earlier write, using vector clocks.
 
-    The write was acknowledged before the read was sent, so the read must find it. But no chain of
-    messages leads from the write's node, after the write was sent, to the read's node. A chain may
-    pass through nodes and services, but not through clients, which tell nothing.
+    If a write was acknowledged before the read was sent, the read must observe it. That is
+    impossible unless a chain of messages leads from the node that handled the write to the node
+    that serves the read. Such a chain may pass through nodes and services, but not through clients.
     """
 
     def __init__(self, nodes: Collection[str]) -> None:
-        self._nodes = nodes  # those whose reads must be linearizable
+        self._nodes = nodes  # the nodes whose reads must be linearizable
         self._clocks = defaultdict[str, VectorClock](dict)  # by node or service
-        self._stamps: dict[Message, VectorClock] = {}  # the clock of each message's sender
-        self._writes = defaultdict[str, list[tuple[Message, Message]]](list)  # request and reply
+        self._stamps: dict[Message, VectorClock] = {}  # the sender's clock at each send
+        self._writes = defaultdict[str, list[tuple[Message, Message]]](list)  # (request, ok)
 
-    def send(self, message: Message) -> Iterator[Finding]:
-        sender, request = message.src, message.fulfils
+    def on_send(self, message: Message) -> Iterator[Finding]:
+        sender, request = message.src, message.successful_request
         if sender in self._nodes or sender in SERVICE_TYPES:
             self._clocks[sender][sender] = message.time
             self._stamps[message] = {**self._clocks[sender]}
@@ -38,13 +38,13 @@ class Reads:
             elif request.envelope.type == "read":
                 yield from self._check_read(request, message)
 
-    def receive(self, message: Message) -> None:
+    def on_receive(self, message: Message) -> None:
         clock = self._clocks[message.dest]
         for node, time in self._stamps.get(message, {}).items():
             clock[node] = max(time, clock.get(node, 0))
 
     def _check_read(self, read: Message, read_ok: Message) -> Iterator[Finding]:
-        """Checks a read against the last write that each node has acknowledged before it."""
+        """Checks a read against the last write that each node acknowledged before it."""
         for writer, writes in self._writes.items():
             count = bisect_left(writes, read.time, key=lambda pair: pair[1].time)
             if count == 0:

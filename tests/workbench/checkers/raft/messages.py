@@ -1,4 +1,4 @@
-"""Reads the messages of a Raft from the journal of a run."""
+"""Parses the journal of a run into the RPCs of Figure 2."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from workbench.model.protocol import Body
 from workbench.model.record import Record
 
 COMMON_FIELDS = {"type", "msg_id", "in_reply_to", "term"}
-# The other fields of each message: those of the tutorial, and those of raft.py
-FORMS = {
+# The remaining fields of each message type, in the tutorial and in raft.py
+FIELDS = {
     "request_vote": (
         {"candidate_id", "last_log_index", "last_log_term"},
         {"last_log_index", "last_log_term", "pre_vote", "echo", "cluster"},
@@ -36,11 +36,11 @@ FORMS = {
     ),
     "append_entries_res": ({"success"},),  # and any others, such as match_index
 }
-RAFT_PY_TYPES = {"forward", "probe", "probe_res"}  # they have a term, but no vote and no entry
+RAFT_PY_TYPES = {"forward", "probe", "probe_res"}  # these carry a term, but no votes or entries
 UNKNOWN_INDEX = -math.inf
 
 
-class Foreign(ValueError):
+class UnknownFormat(ValueError):
     """A message differs from the tutorial's, so the invariants cannot be checked."""
 
     def __init__(self, case: str, type: str, field: str = "") -> None:
@@ -49,7 +49,7 @@ class Foreign(ValueError):
 
 
 class EntryId(NamedTuple):
-    """Names an entry. Of two logs, the one with the greater last entry is more up to date."""
+    """Identifies a log entry. The log with the greater last entry is more up to date (§5.4.1)."""
 
     term: int
     at: float  # its index, or UNKNOWN_INDEX
@@ -57,12 +57,12 @@ class EntryId(NamedTuple):
 
 @dataclass(eq=False)
 class Message:
-    """Any message of a run. The four of figure 2 have their own classes, but pre-votes do not."""
+    """A message of a run. The four RPC messages have subclasses; pre-votes use this base class."""
 
     envelope: Envelope
     body: Body
     term: int = 0
-    request: Message | None = None  # the request that it answers, if that is certain
+    request: Message | None = None  # the request that it replies to, if unambiguous
 
     @property
     def src(self) -> str:
@@ -74,7 +74,7 @@ class Message:
 
     @property
     def time(self) -> int:
-        """When it was sent, in ns."""
+        """The send time in ns."""
         return self.envelope.sent_at
 
     @property
@@ -83,7 +83,7 @@ class Message:
 
     @property
     def is_write(self) -> bool:
-        """Whether it is an operation that changes data. A message that only wraps one is not."""
+        """Whether this is a request that modifies data. Messages that wrap one do not count."""
         match self.body:
             case {"type": "txn", "txn": list(micro_ops)}:
                 functions = (op[0] for op in micro_ops if isinstance(op, list) and op)
@@ -92,8 +92,8 @@ class Message:
                 return self.envelope.type in ("write", "cas")
 
     @property
-    def fulfils(self) -> Message | None:
-        """The request that this message answers with success, as write_ok does a write."""
+    def successful_request(self) -> Message | None:
+        """The request that this message reports as successful: the write of a write_ok."""
         request = self.request
         return request if request and self.envelope.type == f"{request.envelope.type}_ok" else None
 
@@ -114,7 +114,7 @@ class VoteResult(Message):
 class AppendEntries(Message):
     @property
     def entries(self) -> list[Any]:
-        return self.body["entries"] or []  # in Go, it may be null
+        return self.body["entries"] or []  # Go encodes an empty slice as null
 
     @property
     def prev_index(self) -> int:
@@ -130,7 +130,7 @@ class AppendEntries(Message):
 
     @cached_property
     def terms(self) -> dict[int, int]:
-        """The terms of the previous entry and of the new ones, by index, if they can be read."""
+        """Maps indices to terms for the previous entry and each new entry whose term is known."""
         terms = enumerate([self.prev_term, *map(_term_of, self.entries)], self.prev_index)
         return {index: term for index, term in terms if type(term) is int}
 
@@ -141,18 +141,18 @@ class AppendResult(Message):
         return self.body["success"]
 
     @property
-    def details(self) -> list[Any]:
+    def extra_values(self) -> list[Any]:
         """The values of the fields that the tutorial does not have, such as match_index."""
         return [self.body[name] for name in self.body.keys() - COMMON_FIELDS - {"success"}]
 
     @property
-    def has_excuse(self) -> bool:
-        """Whether a refusal may have another reason than the log, such as "busy"."""
-        return any(type(value) not in (int, type(None)) for value in self.details)
+    def may_state_reason(self) -> bool:
+        """Whether an extra field could give a reason other than a log mismatch, such as "busy"."""
+        return any(type(value) not in (int, type(None)) for value in self.extra_values)
 
     @property
     def append(self) -> AppendEntries | None:
-        """The request that it answers, if that is certain, and if both are of one term."""
+        """The request that this replies to, if it is unambiguous and has the same term."""
         request = self.request
         return request if isinstance(request, AppendEntries) and request.term == self.term else None
 
@@ -165,59 +165,59 @@ CLASSES = {
 }
 
 
-def read(record: Record) -> list[Message]:
-    """Returns the messages of a Raft, up to those that were not kept; none for another program.
+def parse(record: Record) -> list[Message]:
+    """Returns a run's messages up to the first gap in the journal, or [] if it is not a Raft.
 
-    Raises Foreign if they are not those of the tutorial.
+    Raises UnknownFormat if the messages differ from the tutorial's.
     """
     types = {envelope.type for envelope in record.messages}
     if not {"request_vote", "append_entries"} <= types:
         return []
     messages, requests = list[Message](), dict[tuple[str, str], Message | None]()
     for envelope in record.messages:
-        if envelope.sent_at > record.gap[0] or (envelope.type in FORMS and not envelope.is_whole):
+        if envelope.sent_at > record.gap[0] or (envelope.type in FIELDS and not envelope.is_whole):
             break
-        message = _parse(envelope)
+        message = _parse_message(envelope)
         message.request = requests.get((message.dest, str(envelope.in_reply_to)))
         messages.append(message)
-        if envelope.msg_id is not None:  # an id that is used again proves nothing
+        if envelope.msg_id is not None:  # a reused msg_id makes replies ambiguous
             id = message.src, str(envelope.msg_id)
             requests[id] = None if id in requests else message
-    return messages if FORMS.keys() <= types else []  # else the answers are not written yet
+    return messages if FIELDS.keys() <= types else []  # the RPCs may be half implemented
 
 
-def _parse(envelope: Envelope) -> Message:
+def _parse_message(envelope: Envelope) -> Message:
     body = envelope.content
-    if envelope.type in FORMS:
+    if envelope.type in FIELDS:
         _verify(envelope, body)
         if not body.get("pre_vote"):
             return CLASSES[envelope.type](envelope, body, body["term"])
     elif envelope.type in RAFT_PY_TYPES and "cluster" in body:
         pass
     elif any("term" in name.lower() for name in body) and "snapshot" not in envelope.type:
-        raise Foreign("unknown-type", envelope.type)
+        raise UnknownFormat("unknown-type", envelope.type)
     return Message(envelope, body)
 
 
 def _verify(envelope: Envelope, body: Body) -> None:
-    """Raises Foreign if a message of one of the tutorial's types has another form."""
+    """Raises UnknownFormat if an RPC does not have the expected fields."""
     kind, fields = envelope.type, body.keys() - COMMON_FIELDS
-    if fields not in FORMS[kind]:
-        if missing := FORMS[kind][0] - fields:
-            raise Foreign("missing-field", kind, min(missing))
+    if fields not in FIELDS[kind]:
+        if missing := FIELDS[kind][0] - fields:
+            raise UnknownFormat("missing-field", kind, min(missing))
         if kind != "append_entries_res":
-            raise Foreign("extra-field", kind, min(fields - FORMS[kind][0]))
+            raise UnknownFormat("extra-field", kind, min(fields - FIELDS[kind][0]))
     for name in ["term", *(name for name in fields if name.startswith(("last_", "prev_")))]:
         if type(body.get(name)) is not int:
-            raise Foreign("field-type", kind, name)
+            raise UnknownFormat("field-type", kind, name)
     if kind == "append_entries" and not isinstance(body["entries"], list | None):
-        raise Foreign("field-type", kind, "entries")
+        raise UnknownFormat("field-type", kind, "entries")
     if body.get("candidate_id", body.get("leader_id", envelope.src)) != envelope.src:
-        raise Foreign("relayed", kind)
+        raise UnknownFormat("relayed", kind)
 
 
 def _term_of(entry: Any) -> Any:
-    """Returns the term of an entry: its field, or the first of [term, request] in raft.py."""
+    """Returns the term of an entry, which is an object with a "term" or a [term, request] pair."""
     if isinstance(entry, list) and [*map(type, entry)] in ([int, list], [int, type(None)]):
         return entry[0]
     return entry.get("term") if isinstance(entry, dict) else None
@@ -228,7 +228,7 @@ def violation(
 ) -> Finding:
     """Returns a warning that the messages in `proof` violate an invariant.
 
-    The terms and entries among the details are also its values, so that the trace favors them.
+    Terms and entries in `details` also become its `values`, so that the trace prioritizes them.
     """
     values = [value for name, value in details.items() if name.endswith(("term", "entry"))]
     ids = [message.envelope.id for message in proof]

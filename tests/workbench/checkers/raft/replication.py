@@ -1,0 +1,353 @@
+"""Log replication (§5.3) and safety (§5.4): what leaders and followers may do with their logs."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+
+from workbench.checkers.raft.elections import Delivered, Elections, Knowledge
+from workbench.checkers.raft.messages import (
+    UNKNOWN_INDEX,
+    AppendEntries,
+    AppendResult,
+    EntryId,
+    Message,
+    RequestVote,
+    VoteResult,
+    violation,
+)
+from workbench.model.finding import Finding
+
+QUOTED_ID = re.compile(r'"([cn]\d+)"')  # a client id or node id in JSON text
+
+
+class ObservedTerm(NamedTuple):
+    """The term of an entry, and the first message that showed it."""
+
+    term: int
+    proof: AppendEntries
+
+
+class LeaderLogs:
+    """Checks Log Matching (§5.3) by rebuilding each leader's log from its AppendEntries."""
+
+    def __init__(self, messages: Sequence[Message]) -> None:
+        appends = (message for message in messages if isinstance(message, AppendEntries))
+        # The index just before the first entry: implementations use -1, 0 or 1.
+        self.origin = min((append.prev_index for append in appends), default=0)
+        self.logs = defaultdict[int, dict[int, ObservedTerm]](dict)  # by term, then by index
+        self._predecessors: dict[EntryId, ObservedTerm] = {}
+
+    def on_send(self, append: Message) -> Iterator[Finding]:
+        if not isinstance(append, AppendEntries):
+            return
+        if append.term not in self.logs:
+            # Up to prev_index, a new leader's log equals that of the leader of prev_term.
+            inherited = self.logs.get(append.prev_term, {}).items()
+            self.logs[append.term] = {at: seen for at, seen in inherited if at <= append.prev_index}
+        for index, term in append.terms.items():
+            if index > self.origin:
+                yield from self._check_append_only(append, index, term)
+            if index - 1 > self.origin and index - 1 in append.terms:
+                yield from self._check_predecessor(append, index, term)
+
+    def _check_append_only(self, append: AppendEntries, index: int, term: int) -> Iterator[Finding]:
+        """Leader Append-Only: a leader never overwrites entries in its log."""
+        first = self.logs[append.term].setdefault(index, ObservedTerm(term, append))
+        if first.term != term and first.proof.term == append.term:
+            yield violation(
+                "log-matching",
+                [append.src],
+                [first.proof, append],
+                case="changed-term",
+                entry=EntryId(first.term, index),
+                term=term,
+            )
+
+    def _check_predecessor(self, append: AppendEntries, index: int, term: int) -> Iterator[Finding]:
+        """An entry has the same predecessor in every log."""
+        entry, prev_term = EntryId(term, index), append.terms[index - 1]
+        first = self._predecessors.setdefault(entry, ObservedTerm(prev_term, append))
+        if first.term != prev_term:
+            yield violation(
+                "log-matching",
+                [first.proof.src, append.src],
+                [first.proof, append],
+                case="different-predecessors",
+                entry=entry,
+                term=first.term,
+                other_term=prev_term,
+            )
+
+
+class LogEnd(NamedTuple):
+    """The last entry that a node is known to have."""
+
+    proof: Message  # the node's RequestVote or its acknowledgement
+    last: EntryId  # indexed as in RequestVote
+    acked: EntryId | None = None  # indexed as in AppendEntries; None if the proof is a RequestVote
+    late_append: AppendEntries | None = None  # arrived after the proof, but ends before `acked`
+
+
+class FollowerLogs:
+    """Checks that nodes keep their entries (§5.3) and obey the election restriction (§5.4.1).
+
+    Tracks the end of each node's log, and forgets it once a leader could have overwritten it.
+    """
+
+    def __init__(
+        self, knowledge: Knowledge, elections: Elections, origin: int, messages: Sequence[Message]
+    ) -> None:
+        self._knowledge, self._elections, self._origin = knowledge, elections, origin
+        self._index_offset = _index_offset(messages)
+        self._heartbeats_check_log = _heartbeats_check_log(messages)
+        self._ends: dict[str, LogEnd] = {}  # by node
+        # Requests that continue exactly at the end of the follower's log, so it must accept them.
+        self._must_accept: dict[AppendEntries, LogEnd | None] = {}
+
+    def on_send(self, message: Message) -> Iterator[Finding]:
+        if isinstance(message, RequestVote):
+            yield from self._on_campaign(message)
+        elif isinstance(message, VoteResult):
+            if campaign := self._elections.campaign_voted_for(message):
+                yield from self._check_up_to_date(message, campaign)
+        elif isinstance(message, AppendResult) and (append := message.append):
+            reflects_log = append.entries or self._heartbeats_check_log
+            if reflects_log and message.success is True:
+                self._on_ack(message, append)
+            elif reflects_log and message.success is False:
+                yield from self._check_rejection(message, append)
+
+    def on_receive(self, message: Message) -> None:
+        if message.is_snapshot:
+            self._ends.pop(message.dest, None)
+        elif isinstance(message, AppendEntries) and message.dest in self._ends:
+            self._on_entries(message, self._ends[message.dest])
+
+    def _is_in_latest_term(self, message: Message) -> bool:
+        """Returns whether the message's term is the latest that its sender can know of."""
+        return self._knowledge.latest_term[message.src] == message.term
+
+    def _on_campaign(self, request: RequestVote) -> Iterator[Finding]:
+        """A candidate votes for itself, and reveals where its log ends."""
+        if self._elections.campaigns[request.term, request.src] is not request:
+            return
+        yield from self._check_up_to_date(request, request)
+        if self._is_in_latest_term(request) and request.term not in self._elections.first_appends:
+            self._ends[request.src] = LogEnd(request, request.last_entry)
+
+    def _check_up_to_date(self, vote: Message, campaign: RequestVote) -> Iterator[Finding]:
+        """A node votes only for a candidate whose log is at least as up to date as its own."""
+        voter, end = vote.src, self._ends.get(vote.src)
+        if not end or end.proof.term >= campaign.term or campaign.last_entry >= end.last:
+            return
+        restarted = self._knowledge.restarted_between(end.proof, vote)
+        if end.acked or not restarted:  # a crash may lose unacknowledged entries
+            yield violation(
+                "election-restriction",
+                [voter, campaign.src],
+                [end.proof, campaign, vote],
+                case="log-shrank" if voter == campaign.src else "outdated-candidate",
+                entry=end.last,
+                candidate_entry=campaign.last_entry,
+                restarted=restarted,
+            )
+
+    def _on_entries(self, append: AppendEntries, end: LogEnd) -> None:
+        """Handles the arrival of an AppendEntries, which may truncate the follower's log."""
+        is_same_term = append.term == end.proof.term
+        if append.term > end.proof.term or (is_same_term and not end.acked):
+            del self._ends[append.dest]
+        elif end.acked == (append.prev_term, append.prev_index):
+            sent = self._knowledge.delivered.get((append.src, append.dest), Delivered(append.term))
+            is_at_end = (sent.term, sent.last_index) == (append.term, append.prev_index)
+            self._must_accept[append] = end if is_at_end else None
+        if is_same_term and end.acked and append.last_index < end.acked.at:
+            self._ends[append.dest] = end._replace(late_append=append)
+
+    def _on_ack(self, ack: AppendResult, append: AppendEntries) -> None:
+        """Records that a follower has the entries that it acknowledges."""
+        # It may have accepted only a prefix. Any extra integer could be its next_index.
+        limits = (number - 1 for number in ack.extra_values if type(number) is int)
+        index = min([append.last_index, *limits])
+        if index > self._origin and index in append.terms and self._is_in_latest_term(ack):
+            acked, old = EntryId(append.terms[index], index), self._ends.get(ack.src)
+            if not old or not old.acked or (old.proof.term, old.acked) < (ack.term, acked):
+                last = EntryId(acked.term, index + self._index_offset)
+                self._ends[ack.src] = LogEnd(ack, last, acked)
+
+    def _check_rejection(self, result: AppendResult, append: AppendEntries) -> Iterator[Finding]:
+        """A follower must accept the entries that directly follow those it has acknowledged."""
+        end = self._must_accept.get(append)
+        if not end or not self._is_in_latest_term(result):
+            return
+        may_have_other_cause = (
+            result.may_state_reason
+            or self._knowledge.restarted_between(end.proof, result)
+            or len(append.envelope.received_at) > 1
+        )
+        if not may_have_other_cause:
+            proof = [*filter(None, [end.proof, end.late_append]), append, result]
+            is_late = bool(end.late_append)
+            yield violation("no-truncation", [result.src], proof, entry=end.acked, late=is_late)
+
+
+def _heartbeats_check_log(messages: Sequence[Message]) -> bool:
+    """Returns whether heartbeats were both accepted and rejected.
+
+    Some implementations skip the consistency check for heartbeats and always give the same reply.
+    """
+    results = (result for result in messages if isinstance(result, AppendResult))
+    replies = (result for result in results if result.append and not result.append.entries)
+    return {bool(result.success) for result in replies} == {True, False}
+
+
+def _index_offset(messages: Sequence[Message]) -> float:
+    """Returns an entry's index in RequestVote minus its index in AppendEntries, or UNKNOWN_INDEX.
+
+    The first entry of a leader's term directly follows the last entry that it campaigned with.
+    """
+    last_indices, offsets = dict[tuple[int, str], float](), set[float]()
+    for request in messages:
+        if isinstance(request, RequestVote):
+            last_indices[request.term, request.src] = request.last_entry.at
+    for append in messages:
+        if isinstance(append, AppendEntries) and (append.term, append.src) in last_indices:
+            for index, term in append.terms.items():
+                if append.terms.get(index - 1, term) < term == append.term:
+                    offsets.add(last_indices[append.term, append.src] - (index - 1))
+    return offsets.pop() if len(offsets) == 1 else UNKNOWN_INDEX
+
+
+class WriteReply(NamedTuple):
+    """A leader's reply that a write succeeded."""
+
+    term: int  # the leader's term
+    message: Message
+
+
+class Commits:
+    """Checks that a leader replies only after it commits (§5.3), and Leader Completeness (§5.4).
+
+    Follows each write from the client's request to its log entry and the leader's reply.
+    """
+
+    def __init__(self, knowledge: Knowledge, elections: Elections, leaders: LeaderLogs) -> None:
+        self._knowledge, self._elections, self._leaders = knowledge, elections, leaders
+
+        # Upper bounds on what leaders can know about their followers
+        self._acked: dict[Message, Delivered | None] = {}  # the most that each ack can cover
+        self._matches = defaultdict[int, dict[str, Delivered]](dict)  # by term, then by follower
+        self._committable = defaultdict[int, int](int)  # highest index, by the followers required
+
+        # Writes
+        self._requests: dict[str, Message | None] = {}  # by sender and body; None if sent twice
+        self._seen_entries = set[EntryId]()
+        self._positions: dict[Message, tuple[int, int]] = {}  # (index, term) by request
+        self._replies: dict[Message, WriteReply] = {}  # by request
+        self._committed: dict[int, tuple[int, WriteReply]] = {}  # (term, proof) by index
+
+    def on_send(self, message: Message) -> Iterator[Finding]:
+        if isinstance(message, AppendEntries):
+            for index, term in message.terms.items():
+                yield from self._check_leader_completeness(message, index, term)
+                yield from self._on_entry(message, index, term)
+        elif isinstance(message, AppendResult):
+            self._acked[message] = self._knowledge.delivered.get((message.dest, message.src))
+        elif request := message.successful_request:
+            term = self._knowledge.latest_term[message.src]
+            first_append = self._elections.first_appends.get(term)
+            if request.is_write and first_append and first_append.src == message.src:
+                self._replies[request] = WriteReply(term, message)
+                yield from self._check_reply(request)
+        elif message.is_write:
+            key = message.src + json.dumps(message.body, sort_keys=True)
+            self._requests[key] = None if key in self._requests else message
+
+    def on_receive(self, ack: Message) -> None:
+        """Advances what a leader may commit when an acknowledgement reaches it."""
+        if not (isinstance(ack, AppendResult) and ack.success and (acked := self._acked[ack])):
+            return
+        matches = self._matches[acked.term]
+        is_stale = ack.src in matches and acked.last_index < matches[ack.src].last_index
+        if not is_stale:
+            matches[ack.src] = acked
+        on_all_voters = 0  # such an entry is safe even if it is from an earlier term (§5.4.2)
+        if matches.keys() >= self._elections.voters - {ack.dest}:
+            on_all_voters = min(match.last_index for match in matches.values())
+        indices = sorted((match.last_index_in_term for match in matches.values()), reverse=True)
+        for followers, index in enumerate(indices, 1):
+            self._committable[followers] = max(self._committable[followers], index, on_all_voters)
+
+    def _on_entry(self, append: AppendEntries, index: int, term: int) -> Iterator[Finding]:
+        """Matches a new entry to a request, if it contains the request's whole body and sender."""
+        if index == append.prev_index or EntryId(term, index) in self._seen_entries:
+            return
+        self._seen_entries.add(EntryId(term, index))
+        entry = append.entries[index - append.prev_index - 1]
+        senders = QUOTED_ID.findall(json.dumps(entry))
+        for key in sorted({sender + body for body in _objects(entry) for sender in senders}):
+            if request := self._requests.get(key):
+                position = index, term
+                self._positions[request] = min(position, self._positions.get(request, position))
+                yield from self._check_reply(request)
+
+    def _check_reply(self, request: Message) -> Iterator[Finding]:
+        """A leader replies only once a majority has the entry and one of the current term (§5.4.2).
+
+        The check needs both the reply and the entry, which may be sent in either order.
+        """
+        if request not in self._replies or request not in self._positions:
+            return
+        reply, (index, term) = self._replies[request], self._positions[request]
+        observed = self._leaders.logs[reply.term].get(index)
+        if not observed or observed.term != term:
+            return
+        self._committed.setdefault(index, (term, reply))
+        followers = len(self._elections.voters) // 2  # a majority, together with the leader
+        is_committed = followers == 0 or index <= self._committable[followers]
+        if not is_committed and term in self._elections.first_appends:
+            yield self._premature_reply(reply, EntryId(term, index), observed.proof)
+
+    def _premature_reply(self, reply: WriteReply, entry: EntryId, append: AppendEntries) -> Finding:
+        leader, matches = reply.message.src, self._matches[reply.term].items()
+        holders = {leader, *(node for node, match in matches if match.last_index >= entry.at)}
+        return violation(
+            "commit-before-reply",
+            [leader, reply.message.dest],
+            [append, reply.message],
+            case="minority" if 2 * len(holders) <= len(self._elections.voters) else "old-term",
+            entry=entry,
+            holders=sorted(holders),
+        )
+
+    def _check_leader_completeness(
+        self, append: AppendEntries, index: int, term: int
+    ) -> Iterator[Finding]:
+        """A leader has every entry that an earlier leader committed."""
+        if index not in self._committed:
+            return
+        committed_term, reply = self._committed[index]
+        if reply.term < append.term and committed_term != term:
+            yield violation(
+                "election-restriction",
+                [append.src, reply.message.src, reply.message.dest],
+                [reply.message, append],
+                case="leader-completeness",
+                term=append.term,
+                entry=EntryId(committed_term, index),
+                other_entry=EntryId(term, index),
+            )
+
+
+def _objects(value: Any) -> Iterator[str]:
+    """Yields every object nested in a JSON value, serialized with sorted keys."""
+    if isinstance(value, dict):
+        yield json.dumps(value, sort_keys=True)
+        value = [*value.values()]
+    if isinstance(value, list):
+        for part in value:
+            yield from _objects(part)
