@@ -1,1 +1,1 @@
-"""A Maelstrom that needs nothing but Python. tests/README.md has the map of its modules."""
+"""An implementation of Maelstrom in pure Python. See tests/README.md for the code layout."""

@@ -49,7 +49,7 @@ def test_checker_reports_anomaly(workload: str, example: Example) -> None:
         ),
         ("g-set", one_by_one("0 read 7"), "the read at index 1 must be a list, not 7"),
         ("g-counter", one_by_one("0 add nil"), "the add at index 1 must add an integer, not nil"),
-        ("g-set", "0 ok read 7", "process 0 completes a read (index 0) that it did not invoke"),
+        ("g-set", "0 ok read 7", "process 0 completes a read at index 0 without a matching"),
     ],
 )
 def test_malformed_history_is_rejected(workload: str, text: str, problem: str) -> None:

@@ -49,7 +49,7 @@ def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
 
 def test_unread_stdin_is_reported_with_the_time_of_the_last_read(tmp_path: Path) -> None:
     request = Envelope(0, "c9", "n0", 3 * SECOND, "cas", '{"msg_id": 5}', [3 * SECOND], 5)
-    timeout = RequestTimeout(4 * SECOND, 0, {"n0": Pipes(deaf_since=2 * SECOND)})
+    timeout = RequestTimeout(4 * SECOND, 0, {"n0": Pipes(unread_since=2 * SECOND)})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
     metadata = Metadata(unanswered=[timeout], interruption=Finding("interrupted"))
     (finding,) = requests.unanswered(Record(given, tmp_path, [], Journal([request]), metadata))

@@ -1,4 +1,4 @@
-"""The reader and the writer of EDN: all of the notation, and what is wrong with a bad text."""
+"""Reading and writing EDN."""
 
 from __future__ import annotations
 
@@ -11,7 +11,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from workbench.model.edn import EDNError, Keyword, Symbol, dumps, identity, loads, numbered, pretty
+from workbench.model.edn import (
+    EDNError,
+    Keyword,
+    Symbol,
+    dumps,
+    identity,
+    loads,
+    pretty,
+    read_forms,
+)
 
 A, B = Keyword("a"), Keyword("b")
 
@@ -51,11 +60,11 @@ def test_reads_every_form(text: str, value: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "line", "cut_off"),
+    ("text", "line", "is_truncated"),
     [
         ("", 1, True),
         ('[1 "ab', 1, True),
-        ('[1\n"ab', 1, False),  # a mistake on line 1, not an end that is cut off
+        ('[1\n"ab', 1, False),  # not truncated: the form began on an earlier line
         ("[1\n\n)", 3, False),
         ("{:a 1 :", 1, True),
         ("{:a}", 1, False),
@@ -67,17 +76,17 @@ def test_reads_every_form(text: str, value: Any) -> None:
     ],
     ids=range(11),
 )
-def test_an_error_names_its_line(text: str, line: int, cut_off: bool) -> None:
+def test_syntax_errors_report_their_line(text: str, line: int, is_truncated: bool) -> None:
     with pytest.raises(EDNError, match=f"line {line}: ") as caught:
         loads(text)
-    assert (caught.value.line, caught.value.cut_off) == (line, cut_off)
+    assert (caught.value.line, caught.value.is_truncated) == (line, is_truncated)
 
 
-def test_forms_come_with_the_line_on_which_they_begin() -> None:
-    assert list(numbered("1\n\n{:a\n 2} 3\n; 4\n5")) == [(1, 1), (3, {A: 2}), (4, 3), (6, 5)]
+def test_read_forms_yields_starting_lines() -> None:
+    assert list(read_forms("1\n\n{:a\n 2} 3\n; 4\n5")) == [(1, 1), (3, {A: 2}), (4, 3), (6, 5)]
 
 
-def test_equal_values_of_clojure_have_one_identity() -> None:
+def test_identity_follows_clojure_equality() -> None:
     same = [({"a": 1, "b": 2.0}, {"b": 2.0, "a": 1}), ([1, [2]], (1, (2,)))]
     assert all(identity(value) == identity(other) for value, other in same)
     different = [1, 1.0, True, "1", None, [1], [True], {"a": 0}, {"a": False}, A, "a"]
@@ -85,7 +94,7 @@ def test_equal_values_of_clojure_have_one_identity() -> None:
     assert dumps([identity(value) for value in different]) == dumps(different)
 
 
-def test_a_keyword_is_no_string() -> None:
+def test_keywords_are_interned_and_distinct_from_strings() -> None:
     assert len({Keyword("type"), Symbol("type"), "type", ":type"}) == 4
     assert copy.deepcopy(A) is A
     assert pickle.loads(pickle.dumps(A)) is A
@@ -104,11 +113,11 @@ def test_a_keyword_is_no_string() -> None:
         ([1.5, Symbol("x")], "[1.5 x]"),
     ],
 )
-def test_writes_as_clojure_prints(value: Any, text: str) -> None:
+def test_dumps_matches_clojure(value: Any, text: str) -> None:
     assert dumps(value) == text
 
 
-def test_writes_nothing_that_is_no_edn() -> None:
+def test_dumps_rejects_unsupported_types() -> None:
     with pytest.raises(TypeError, match="object"):
         dumps([object()])
 
@@ -129,8 +138,8 @@ VALUES = st.recursive(
 
 
 @given(VALUES)
-def test_what_is_written_is_read_again(value: Any) -> None:
-    # By text, as Python finds 1, 1.0 and true equal.
+def test_round_trip(value: Any) -> None:
+    # Compare the text, because 1 == 1.0 == True in Python.
     assert dumps(loads(dumps(value))) == dumps(value)
     assert dumps(loads(pretty(value, 20))) == dumps(value)
 
@@ -142,8 +151,8 @@ def test_what_is_written_is_read_again(value: Any) -> None:
         ([1, 2, 3], 6, "[1\n 2\n 3]"),
         ([[1, 2], 3], 6, "[[1 2]\n 3]"),
         ({A: [1, 2], B: 3}, 8, "{:a [1\n     2],\n :b 3}"),
-        ({A: 123456789, B: 3}, 9, "{:a 123456789,\n :b 3}"),  # a number stays beside its key
+        ({A: 123456789, B: 3}, 9, "{:a 123456789,\n :b 3}"),  # a value stays on its key's line
     ],
 )
-def test_pretty_breaks_as_soon_as_there_is_no_room(value: Any, width: int, text: str) -> None:
+def test_pretty_breaks_lines_that_exceed_the_width(value: Any, width: int, text: str) -> None:
     assert pretty(value, width) == text

@@ -216,8 +216,8 @@ print({times} * line, end="", flush=True)"""
 
 
 def test_a_message_that_is_just_being_printed_does_not_lack_its_newline() -> None:
-    assert not Pipes.of(None, b'{"src": "n0", "bo', is_closed=False).unended
-    assert Pipes.of(None, b'{"src": "n0"}', is_closed=False).unended
+    assert not Pipes.of(None, b'{"src": "n0", "bo', is_closed=False).partial_bytes
+    assert Pipes.of(None, b'{"src": "n0"}', is_closed=False).partial_bytes
 
 
 def test_killed_and_paused_processes_come_back(tmp_path: Path) -> None:

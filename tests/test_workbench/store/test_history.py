@@ -200,9 +200,9 @@ def test_a_folder_stands_for_the_best_history_in_it(tmp_path: Path) -> None:
         (b"0 :invoke :write 1\n0 :ok :write [1\n0 :ok :write 1", "line 2: "),
         (
             b"{:type :invoke, :f :read, :process 1}\n{:type :ok\n{:type :ok}",
-            "line 2: the text ends before the } of this {",
+            "line 2: unclosed {",
         ),
-        (b'{:type :invoke, :f :read, :process 1}\n{:error "a}\n{:error "b"}', "line 2: the text"),
+        (b'{:type :invoke, :f :read, :process 1}\n{:error "a}\n{:error "b"}', "line 2: unclosed {"),
     ],
 )
 def test_an_error_says_where_a_file_is_wrong(tmp_path: Path, content: bytes, problem: str) -> None:
@@ -239,8 +239,8 @@ def test_invocations_and_completions_make_operations() -> None:
 @pytest.mark.parametrize(
     ("ops", "problem"),
     [
-        ([(0, "ok", "read", 1)], "process 0 completes a read (index 0) that it did not invoke"),
-        ([(0, "invoke", "read", None), (0, "ok", "write", 1)], "completes a write (index 1)"),
+        ([(0, "ok", "read", 1)], "process 0 completes a read at index 0 without a matching"),
+        ([(0, "invoke", "read", None), (0, "ok", "write", 1)], "completes a write at index 1"),
         ([(0, "invoke", "cas", [1, 2, 3])], "the cas at index 0 must be [from to], not [1 2 3]"),
     ],
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from workbench.model.edn import Keyword, Symbol, numbered
+from workbench.model.edn import Keyword, Symbol, read_forms
 from workbench.model.finding import Code
 from workbench.model.history import Op
 from workbench.model.options import Settings
@@ -20,7 +20,7 @@ def history(text: str) -> list[Op]:
     ops = []
     for index, line in enumerate(text.strip().splitlines()):
         process, type, f, rest = line.split(maxsplit=3)
-        value, error, *_ = *(form for _, form in numbered(rest)), None
+        value, error, *_ = *(form for _, form in read_forms(rest)), None
         extras = {Keyword("final?"): True} if f == "read" else None
         ops.append(Op(int(process), type, f, value, index * 10**6, index, error, extras))
     return ops

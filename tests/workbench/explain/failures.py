@@ -11,7 +11,7 @@ from pathlib import Path
 from workbench.checkers import raft
 from workbench.model.finding import Finding
 from workbench.model.history import shorten
-from workbench.model.record import MAX_EXCERPT_CHARS, Record
+from workbench.model.record import Record
 from workbench.store import node_log, tracebacks
 from workbench.workloads import workload_of
 
@@ -57,6 +57,6 @@ def failures_in_logs(folder: Path, abort: Finding | None = None) -> Iterator[Fin
             key = re.sub(r"\d+", "0", failure.error), failure.place
             groups.setdefault(key, (failure, Counter()))[1][log.stem] += 1
     for failure, nodes in [*groups.values()][:MAX_ERRORS]:
-        details = {"error": shorten(failure.error, MAX_EXCERPT_CHARS), "location": failure.place}
+        details = {"error": shorten(failure.error), "location": failure.place}
         if not (abort and all(abort.details.get(name, "") == details[name] for name in details)):
             yield Finding("node-error", "note", [*nodes], count=nodes.total(), details=details)

@@ -10,7 +10,6 @@ from workbench.clock import SECOND
 from workbench.explain.reasons import TIMED_OUT
 from workbench.model.finding import Finding
 from workbench.model.history import clients, shorten
-from workbench.model.journal import MAX_QUOTED_BODY_CHARS
 from workbench.model.protocol import SERVICE_TYPES
 from workbench.model.record import Record
 from workbench.model.verdict import get
@@ -98,6 +97,6 @@ def storm(record: Record) -> Iterator[Finding]:
     has_real_timeouts = record.metadata.unanswered and not record.options.simulate
     is_flood = per_second > FLOOD_PER_SECOND and has_real_timeouts
     if is_flood or times > max(STORM_PER_SECOND * seconds, STORM_PER_OPERATION * count):
-        details = {"per_op": per_op, "times": times, "output": shorten(body, MAX_QUOTED_BODY_CHARS)}
+        details = {"per_op": per_op, "times": times, "output": shorten(body)}
         severity = record.cause_or("note") if is_flood else "note"
         yield Finding("message-storm", severity, [src, dest], details=details)

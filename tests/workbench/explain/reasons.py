@@ -11,7 +11,7 @@ from workbench.clock import SECOND
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
 from workbench.model.history import Op, clients
-from workbench.model.journal import shown
+from workbench.model.journal import show_json
 from workbench.model.protocol import ERRORS, INDETERMINATE_PREFIX, MALFORMED, NET_TIMEOUT
 from workbench.model.record import Record
 from workbench.model.verdict import Results, get, invalid_parts
@@ -62,7 +62,7 @@ def never_ok(record: Record) -> Iterator[Finding]:
         details = {
             "type": f,
             "is_running": not record.metadata.end,
-            "request": request and request.shown,
+            "request": request and request.excerpt,
             "expected": request and expected_reply(request.content, record.options.workload),
             **_outcomes(record, ops),
         }
@@ -120,8 +120,8 @@ def _outcomes(record: Record, events: Sequence[Op]) -> dict[str, Any]:
                 outcome = "timeout", ""
             elif call and call.reply and call.reply.type == "error":
                 error = call.reply.content
-                outcome = "error", shown(error.get("code"))
-                texts.setdefault(outcome, shown(error["text"]) if "text" in error else "")
+                outcome = "error", show_json(error.get("code"))
+                texts.setdefault(outcome, show_json(error["text"]) if "text" in error else "")
             counts[outcome] += 1
     outcomes = [
         [count, *outcome, texts.get(outcome, "")] for outcome, count in counts.most_common()

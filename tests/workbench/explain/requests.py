@@ -11,7 +11,7 @@ from typing import Any
 from workbench.clock import MILLISECOND
 from workbench.model.finding import Code, Finding, Severity
 from workbench.model.history import clients, node_faults
-from workbench.model.journal import Envelope, shown
+from workbench.model.journal import Envelope, show_json
 from workbench.model.protocol import SERVICE_TYPES, spelling
 from workbench.model.record import Call, Record, RequestTimeout
 
@@ -134,7 +134,7 @@ def _misaddressed_reply(record: Record, timeout: RequestTimeout, call: Call) -> 
         if message.dest == request.src and not (type(id) is int and 0 < id <= request.msg_id):
             return report(
                 case="wrong-id" if "in_reply_to" in message.content else "no-id",
-                actual=shown(id),
+                actual=show_json(id),
                 expected=request.msg_id,
                 spelling=spelling("in_reply_to", message.content),
             )
@@ -154,12 +154,12 @@ def _stuck_output(record: Record, timeout: RequestTimeout, call: Call) -> Findin
     request, node = call.request, call.request.dest
     pipes = timeout.pipes[node]
     report = partial(_finding, "stdout-stuck", node, request)
-    if pipes.unended:
-        return report(case="no-newline", size=pipes.unended, output=pipes.rest)
+    if pipes.partial_bytes:
+        return report(case="no-newline", size=pipes.partial_bytes, output=pipes.partial_line)
     if pipes.is_closed:
         return report(case="closed")
     if request.type == "init" and not (
-        pipes.deaf_since is not None  # `_unread_input` reports this
+        pipes.unread_since is not None  # `_unread_input` reports this
         or record.sent_by(node, request.sent_at, timeout.time)
         or any(finding.code == "wrong-source" for finding in record.metadata.live_findings)
     ):
@@ -176,7 +176,7 @@ def _unread_input(record: Record, timeout: RequestTimeout, call: Call) -> Findin
     request, node, chain = call.request, call.request.dest, dict[str, dict[str, Any]]()
     arrival = request.received_at[0] if request.received_at else timeout.time
     while node in timeout.pipes and node not in chain:
-        since = timeout.pipes[node].deaf_since
+        since = timeout.pipes[node].unread_since
         if since is None or since > arrival + PIPE_LAG:
             break
         if _first_stop(record, node, arrival, timeout.time):
@@ -187,7 +187,7 @@ def _unread_input(record: Record, timeout: RequestTimeout, call: Call) -> Findin
         if not last_call or abs(last_call.request.sent_at - since) > PIPE_LAG:
             break
         peer, is_answered = last_call.request.dest, last_call.is_answered(timeout.time)
-        chain[node] |= {"peer": peer, "request": last_call.request.shown, "answered": is_answered}
+        chain[node] |= {"peer": peer, "request": last_call.request.excerpt, "answered": is_answered}
         if is_answered:
             break
         node = peer

@@ -1,1 +1,1 @@
-"""The data of a run: options, history, messages, findings and verdict. It does no I/O."""
+"""The data types of a run: options, history, messages, findings and verdict. No I/O."""

@@ -14,9 +14,11 @@
 | `{:a 1}`, `#{1 2}`                    | `dict`, `frozenset`                 |
 | `#tag form`, `#_ form`, `; text`      | the form alone, nothing, nothing    |
 
-A list or a map inside a set, or as the key of a map, becomes its `identity`, which can be hashed.
-As in any Python set, 1 and true are the same member. JSON is read as well: its `null` is nil, and
-the colon behind a key is skipped. The notation is specified at https://github.com/edn-format/edn.
+Lists and maps are not hashable, so as set members or map keys they are replaced by their
+`identity`. As in any Python set, 1 and true are the same member. The reader also accepts JSON: it
+reads `null` as nil and skips the colon after a key.
+
+Specification: https://github.com/edn-format/edn
 """
 
 from __future__ import annotations
@@ -29,25 +31,27 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, ClassVar
 
-MAX_DEPTH = 200  # nested collections: the writer is recursive, and Python's stack is finite
+MAX_DEPTH = 200  # limits nesting, because the recursive writer could overflow the stack
 MIN_INT64, MAX_INT64 = -(2**63), 2**63 - 1  # integers outside this range get the suffix N
 
 
 class EDNError(ValueError):
-    """A text is not EDN. `line` is the line of the mistake, from 1. `cut_off` means that the text
-    is valid so far, but ends on the line on which its last form begins."""
+    """A syntax error on `line` (1-based).
 
-    def __init__(self, line: int, problem: str, cut_off: bool = False) -> None:
+    `is_truncated` means that the input is valid except for an unfinished form on its last line.
+    """
+
+    def __init__(self, line: int, problem: str, is_truncated: bool = False) -> None:
         super().__init__(f"line {line}: {problem}")
         self.line = line
         self.problem = problem
-        self.cut_off = cut_off
+        self.is_truncated = is_truncated
 
 
 class Keyword:
-    """A name such as `:read`; `Keyword("read")` has no colon. It equals no string.
+    """A keyword: `Keyword("read")` is `:read`. It never compares equal to a string.
 
-    Each name has a single object, which makes comparing and hashing fast.
+    Keywords are interned, so comparing and hashing them is fast.
     """
 
     __slots__ = ("name",)
@@ -65,7 +69,7 @@ class Keyword:
         return Keyword, (self.name,)
 
     def __repr__(self) -> str:
-        return f"Keyword({self.name!r})"  # for debuggers; reports use str()
+        return f"Keyword({self.name!r})"
 
     def __str__(self) -> str:
         return f":{self.name}"
@@ -73,7 +77,7 @@ class Keyword:
 
 @dataclass(frozen=True, slots=True)
 class Symbol:
-    """A name such as `read`, written as it is. It equals no string."""
+    """A bare name such as `read`. It never compares equal to a string."""
 
     name: str
 
@@ -82,11 +86,11 @@ class Symbol:
 
 
 class List(list[Any]):
-    """A list that is written in parentheses, as Clojure writes a sequence."""
+    """A list that is written in parentheses, like a Clojure sequence."""
 
 
 class TaggedMap(dict[Any, Any]):
-    """A map that is written with a tag, as Clojure writes a record: `#my.Record{:a 1}`."""
+    """A map that is written with a tag, like a Clojure record: `#my.Record{:a 1}`."""
 
     def __init__(self, tag: str, entries: Mapping[Any, Any]) -> None:
         super().__init__(entries)
@@ -94,15 +98,15 @@ class TaggedMap(dict[Any, Any]):
 
 
 def keyed(entries: Mapping[str, Any]) -> dict[Keyword, Any]:
-    """Makes a Clojure map of a Python one: its keys become keywords."""
+    """Returns a copy of the mapping with its keys converted to keywords."""
     return {Keyword(name): entry for name, entry in entries.items()}
 
 
 def identity(value: Any) -> Any:
-    """Maps values that are equal in Clojure, and only those, to equal objects.
+    """Returns a hashable key with Clojure's equality semantics.
 
-    In Python 1, 1.0 and True are equal; in Clojure they are three values. The result can be hashed,
-    and is written in EDN as the value itself, so it can stand for the value in results.
+    In Python, 1 == 1.0 == True; in Clojure they are three different values. The key has the same
+    EDN representation as the value, so it can replace the value in results.
     """
     if value is None or type(value) in (int, str) or isinstance(value, Keyword | Symbol):
         return value
@@ -114,16 +118,16 @@ def identity(value: Any) -> Any:
 _TOKEN = re.compile(
     r"""
     [\s,]*
-    (?: :(?![^\s,()\[\]{}";\\])                      # the colon of JSON
+    (?: :(?![^\s,()\[\]{}";\\])                      # JSON's colon
       | (?P<atom>    (?: \\. | (?:\#\#)?[^\s,()\[\]{}";\\\#] ) [^\s,()\[\]{}";\\]* )
-      | (?P<numbers> \[-?[0-9]{1,18}(?:[ ]-?[0-9]{1,18})*\] )  # reads of broadcast are long
+      | (?P<numbers> \[-?[0-9]{1,18}(?:[ ]-?[0-9]{1,18})*\] )  # fast path
       | (?P<open>    \#?\{ | \[ | \( )
       | (?P<close>   [\])}] )
       | (?P<string>  "[^"\\]*(?:\\.[^"\\]*)*" ) :?
       | (?P<discard> \#_ )
       | \#[^\s,()\[\]{}";\\]*                       # a tag, which is skipped
       | ;[^\n]*
-      | (?P<cut>     ["\\] ) .*
+      | (?P<unterminated> ["\\] ) .*
       | \Z )
     """,
     re.VERBOSE | re.DOTALL,
@@ -140,24 +144,24 @@ _LITERALS = {
     "##NaN": math.nan,
 }
 _CLOSERS = {"{": "}", "#{": "}", "[": "]", "(": ")"}
-_DISCARD = object()  # stands for a `#_` until its form is read
-_unquote = json.JSONDecoder(strict=False).decode  # the escapes are those of JSON
+_DISCARD = object()  # placeholder for a `#_` until the form to discard has been read
+_unquote = json.JSONDecoder(strict=False).decode  # EDN uses JSON's string escapes
 
 
 def loads(text: str) -> Any:
-    """Reads the single form in `text`. Raises EDNError if there is none, or more than one."""
-    forms = list(numbered(text))
+    """Parses a single form. Raises EDNError unless `text` contains exactly one."""
+    forms = list(read_forms(text))
     if len(forms) != 1:
-        raise EDNError(1, f"the text has {len(forms)} forms, not one", cut_off=not forms)
+        raise EDNError(1, f"expected one form, found {len(forms)}", is_truncated=not forms)
     return forms[0][1]
 
 
-def numbered(text: str) -> Iterator[tuple[int, Any]]:
-    """Yields every form in `text` with the line, from 1, on which it begins."""
-    # Open collections: the opener, its position, and the forms before it in the outer one.
+def read_forms(text: str) -> Iterator[tuple[int, Any]]:
+    """Yields (starting line, form) for each top-level form in `text`. Raises EDNError."""
+    # The stack of open collections: (opening bracket, its offset, the enclosing level's forms).
     outer: list[tuple[str, int, list[Any]]] = []
-    forms: list[Any] = []  # forms of the innermost open collection
-    counted, line = 0, 1  # a position, and its line
+    forms: list[Any] = []  # the elements of the innermost open collection
+    counted, line = 0, 1  # offset `counted` is on `line`; avoids recounting from the start
     for token in _TOKEN.finditer(text):
         kind = token.lastgroup
         if kind is None:
@@ -178,19 +182,19 @@ def numbered(text: str) -> Iterator[tuple[int, Any]]:
                 continue
             elif kind == "close":
                 if not outer or _CLOSERS[outer[-1][0]] != word:
-                    raise ValueError(f"{word} does not close an open collection")
+                    raise ValueError(f"unmatched {word}")
                 form = _collection(outer[-1][0], forms)
                 _, begin, forms = outer.pop()
             elif kind == "discard":
                 forms.append(_DISCARD)
                 continue
             elif outer:
-                break  # the quotation mark that is missing may be on an earlier line
+                break  # report the collection: the missing quote may be on an earlier line
             else:
-                raise ValueError("the text ends inside a string")
+                raise ValueError("unterminated string")
         except ValueError as error:
-            cut_off = kind == "cut" and "\n" not in word
-            raise EDNError(line + text.count("\n", counted, begin), str(error), cut_off) from None
+            error_line = line + text.count("\n", counted, begin)
+            raise EDNError(error_line, str(error), kind == "unterminated") from None
         if forms and forms[-1] is _DISCARD:
             forms.pop()
         elif outer:
@@ -201,12 +205,12 @@ def numbered(text: str) -> Iterator[tuple[int, Any]]:
             yield line, form
     if outer:
         opener, begin, _ = outer[-1]
-        problem = f"the text ends before the {_CLOSERS[opener]} of this {opener}"
-        cut_off = "\n" not in text[outer[0][1] :]
-        raise EDNError(line + text.count("\n", counted, begin), problem, cut_off)
+        problem = f"unclosed {opener}: expected {_CLOSERS[opener]} before the end of the input"
+        is_truncated = "\n" not in text[outer[0][1] :]
+        raise EDNError(line + text.count("\n", counted, begin), problem, is_truncated)
 
 
-@lru_cache(maxsize=10_000)  # keywords and small numbers are frequent
+@lru_cache(maxsize=10_000)  # histories repeat the same keywords and small numbers
 def _atom(word: str) -> Any:
     if word[0] == ":":
         return Keyword(word[1:])
@@ -227,7 +231,7 @@ def _collection(opener: str, forms: list[Any]) -> Any:
     if opener != "{":
         return forms
     if len(forms) % 2:
-        raise ValueError(f"the last key of this map, {dumps(forms[-1])[:40]}, has no value")
+        raise ValueError(f"map key {dumps(forms[-1])[:40]} has no value")
     return {_hashable(key): value for key, value in zip(forms[::2], forms[1::2], strict=True)}
 
 
@@ -242,9 +246,11 @@ _quote = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def dumps(value: Any, sort_keys: bool = False) -> str:
-    """Writes `value` on one line, as Clojure's `pr-str` does. The members of sets are sorted by
-    their text, so equal sets look equal. `sort_keys` does the same for maps. Raises TypeError for
-    a type without EDN."""
+    """Serializes `value` on one line, like Clojure's `pr-str`.
+
+    Set members are sorted, so equal sets produce equal output; `sort_keys` does the same for maps.
+    Raises TypeError for a type that EDN cannot represent.
+    """
     if value is None:
         return "nil"
     if isinstance(value, int):  # the most frequent types come first
@@ -252,7 +258,7 @@ def dumps(value: Any, sort_keys: bool = False) -> str:
             return "true" if value else "false"
         return str(value) if MIN_INT64 <= value <= MAX_INT64 else f"{value}N"
     if isinstance(value, (list, tuple)):
-        # Reads of broadcast and g-set are long lists of integers.
+        # Fast path: broadcast and g-set reads return long lists of integers.
         if set(map(type, value)) == {int} and min(value) >= MIN_INT64 and max(value) <= MAX_INT64:
             return _enclose(value, " ".join(map(str, value)))
         return _enclose(value, " ".join([dumps(item, sort_keys) for item in value]))
@@ -271,11 +277,11 @@ def dumps(value: Any, sort_keys: bool = False) -> str:
     if isinstance(value, dict):
         entries = [f"{dumps(k, sort_keys)} {dumps(v, sort_keys)}" for k, v in value.items()]
         return _enclose(value, ", ".join(sorted(entries) if sort_keys else entries))
-    raise TypeError(f"EDN has no form for a {type(value).__name__}")
+    raise TypeError(f"cannot serialize {type(value).__name__} as EDN")
 
 
 def _enclose(collection: Any, content: str) -> str:
-    """Puts the brackets of a map, list or vector around its content."""
+    """Wraps `content` in the brackets for this type of collection."""
     if isinstance(collection, dict):
         tag = f"#{collection.tag}" if isinstance(collection, TaggedMap) else ""
         return f"{tag}{{{content}}}"
@@ -283,10 +289,10 @@ def _enclose(collection: Any, content: str) -> str:
 
 
 def pretty(value: Any, width: int = 70, indent: int = 0) -> str:
-    """Writes `value` from column `indent` on, in the layout of Jepsen's results.edn.
+    """Pretty-prints `value` like Jepsen's results.edn, starting at column `indent`.
 
-    A list or map that does not fit into `width` columns gets a line for each entry. A value always
-    starts on the line of its key.
+    A list or map wider than `width` is printed with one entry per line. A value always starts on
+    the same line as its key.
     """
     line = dumps(value)
     if indent + len(line) <= width or not isinstance(value, _COLLECTIONS):

@@ -1,4 +1,4 @@
-"""Findings: what went wrong in a run, or what its user should know.
+"""Findings: the problems and notes that are reported about a run.
 
 A finding is data. `report/diagnostics` has a template for each code and renders it as text.
 """
@@ -11,7 +11,7 @@ from typing import Any, Literal, get_args
 
 from workbench.model.edn import Keyword, keyed
 
-# Found in a history by the checker of its workload.
+# Found in the history by the workload's checker.
 HistoryCode = Literal[
     "aborted-read",
     "always-nil",
@@ -54,7 +54,7 @@ HistoryCode = Literal[
     "vacuous-model",
     "wrong-final-count",
 ]
-# Raft's safety invariants. Each is also the name of a page of `make why`.
+# Raft's safety invariants. `make why` generates a page with the same name for each.
 RaftSafetyCode = Literal[
     "commit-before-reply",
     "election-restriction",
@@ -95,7 +95,7 @@ ProtocolCode = Literal[
     "write-failed",
     "wrong-source",
 ]
-# Derived from the record of a whole run.
+# Derived from the record after the run.
 RunCode = Literal[
     "cas-type-mismatch",
     "challenge-goals",
@@ -120,7 +120,7 @@ RunCode = Literal[
 ]
 Code = Literal[HistoryCode, RaftCode, ProtocolCode, RunCode]
 
-# In the order of reporting. A cause explains why operations failed, a reason explains why the
+# In reporting order. A cause explains why operations failed, a reason explains why the
 # verdict is not valid, and a warning is a bug that Maelstrom tolerates.
 Severity = Literal["cause", "reason", "warning", "note"]
 SEVERITIES = get_args(Severity)
@@ -131,9 +131,9 @@ SAFETY_CODES = {*get_args(HistoryCode), *get_args(RaftSafetyCode)}
 class Finding:
     """A problem and its evidence. The template of each code shows how it uses the fields.
 
-    `details` holds EDN values that only this code needs. Three names are shared: "case" selects a
-    variant of the template, "type" is the type of a request or an anomaly, and "output" is an
-    excerpt of what a node printed.
+    `details` holds EDN values specific to the code. Three keys mean the same for all codes: "case"
+    selects a variant of the template, "type" is the type of a request or an anomaly, and "output"
+    is an excerpt of a node's output.
     """
 
     code: Code
@@ -144,7 +144,7 @@ class Finding:
     operations: list[int] = field(default_factory=list)  # indices of events in the history
     messages: list[int] = field(default_factory=list)  # ids in the journal
     time: int | None = None  # ns
-    count: int = 1  # occurrences, of which the other fields describe the first
+    count: int = 1  # number of occurrences; the other fields describe the first
     details: Mapping[str, Any] = field(default_factory=dict)
 
     @property
@@ -169,10 +169,11 @@ class Finding:
 
 
 def merged(findings: Iterable[Finding]) -> list[Finding]:
-    """Keeps the first finding of each code, severity, case and type, with the total count."""
-    firsts: dict[tuple[Any, ...], Finding] = {}
+    """Merges findings with the same code, severity, case and type into the first, adding counts."""
+    by_kind: dict[tuple[Any, ...], Finding] = {}
     for finding in findings:
-        kind = finding.code, finding.severity, *map(finding.details.get, ("case", "type"))
-        first = firsts.get(kind)
-        firsts[kind] = replace(first, count=first.count + finding.count) if first else finding
-    return [*firsts.values()]
+        details = finding.details
+        kind = finding.code, finding.severity, details.get("case"), details.get("type")
+        first = by_kind.get(kind)
+        by_kind[kind] = replace(first, count=first.count + finding.count) if first else finding
+    return list(by_kind.values())

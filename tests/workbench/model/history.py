@@ -1,8 +1,8 @@
-"""Histories of the clients' operations, in Jepsen's formats.
+"""Histories of client operations, as Jepsen models them.
 
-An `Op` is an event: an invocation or a completion, one line of `history.edn` or `history.txt`. An
-`Operation` is an invocation with its completion. In lin-kv a value is `[key, v]`, an independent
-tuple of Jepsen's.
+An `Op` is a single event, either an invocation or a completion: one line of `history.edn`. An
+`Operation` combines an invocation with its completion. In lin-kv, values are `[key, value]` pairs,
+as in jepsen.independent.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from typing import Any, NamedTuple
 from workbench.model import edn
 from workbench.model.edn import Keyword
 
-MAX_VALUE_CHARS = 60
+MAX_VALUE_CHARS = 60  # default limit for a value inside a sentence
+MAX_EXCERPT_CHARS = 300  # default limit for a quoted message or line of output
 EVENT_TYPES = ("invoke", "ok", "fail", "info")
 OUTCOMES = ("ok", "rejected", "unavailable", "unknown")  # see `outcome`
 NOT_FOUND_ERRORS = {20, "key-does-not-exist"}
@@ -22,12 +23,12 @@ MISMATCH_ERRORS = {22, "precondition-failed"}
 
 
 class HistoryError(ValueError):
-    """A file or a list of events is not a history. The text says where, why, and what to do."""
+    """A history is malformed or unreadable. The message is meant for the user."""
 
 
 @dataclass(frozen=True, slots=True)
 class Op:
-    """An event of a history."""
+    """One event in a history: an invocation or a completion."""
 
     process: int | str  # "nemesis" for faults
     type: str  # one of EVENT_TYPES
@@ -36,15 +37,15 @@ class Op:
     time: int  # ns since the start of the run; 0 if the history has no times
     index: int
     error: Any = None
-    extras: dict[Keyword, Any] | None = None  # other entries, such as `:final? true`; None if none
+    extras: dict[Keyword, Any] | None = None  # any other entries, such as `:final? true`
 
     def extra(self, name: str) -> Any:
-        """Returns another entry of the event's map, such as `final?`; None if it is missing."""
+        """Returns the extra entry with this name, such as "final?", or None."""
         return self.extras.get(Keyword(name)) if self.extras else None
 
 
 class Pair(NamedTuple):
-    """The two events of an operation that has ended."""
+    """The two events of a completed operation."""
 
     completion: Op
     invocation: Op
@@ -59,7 +60,7 @@ class Operation:
     value: Any  # the result of an ok read, otherwise the argument
     type: str  # "ok", "fail" or "info"
     start: int  # ns
-    end: int  # ns; when the client got an answer, or gave up
+    end: int  # ns; when the client received the reply or timed out
     start_index: int
     end_index: int | None  # None for "info": it may still take effect
     error: Any = None
@@ -69,7 +70,7 @@ class Operation:
         return self.end - self.start
 
     def __str__(self) -> str:
-        """Returns `cas 2 to 3`; for a value with a key, `cas [0 [2 3]]` as in the history."""
+        """Returns, for example, `write 1`, `cas 2 to 3` or, with a key, `cas [0 [2 3]]`."""
         if self.f == "cas" and not isinstance(self.value[1], list):
             old, new = self.value
             return f"cas {edn.dumps(old)} to {edn.dumps(new)}"
@@ -77,10 +78,10 @@ class Operation:
 
 
 def outcome(completion: Op | Operation) -> str:
-    """Returns one of OUTCOMES. Jepsen's :fail covers two of them.
+    """Classifies a completion as one of OUTCOMES, splitting Jepsen's :fail in two.
 
-    An operation is *rejected* if the node served it, but the data made it fail (errors 20 and 22).
-    After any other failure, including a read that timed out, the service was *unavailable*.
+    "rejected" means that the node served the request but its precondition did not hold (errors 20
+    and 22). Any other failure, including a read that timed out, is "unavailable".
     """
     if completion.type != "fail":
         return "ok" if completion.type == "ok" else "unknown"
@@ -89,16 +90,16 @@ def outcome(completion: Op | Operation) -> str:
 
 
 def error_code(error: Any) -> str | int | None:
-    """Returns the name or the number of an error: 22 for `[22 "text"]`; "" for other forms."""
+    """Returns an error's name or number, such as 22 for `[22 "text"]`, or "" if unrecognized."""
     if isinstance(error, list | tuple) and error:
         error = error[0]
-    if isinstance(error, Keyword | str):  # JSON made of EDN may keep a keyword's colon
+    if isinstance(error, Keyword | str):  # JSON converted from EDN may keep the colon
         error = str(error).removeprefix(":")
     return error if isinstance(error, str | int | None) else ""
 
 
-def shorten(text: str, length: int) -> str:
-    """Cuts the middle out of a long text: the end often says more than the middle."""
+def shorten(text: str, length: int = MAX_EXCERPT_CHARS) -> str:
+    """Limits `text` to `length` characters by eliding the middle, since the end often matters."""
     if len(text) <= length:
         return text
     tail = (length - 1) // 3
@@ -106,49 +107,50 @@ def shorten(text: str, length: int) -> str:
 
 
 def show(value: Any, length: int = MAX_VALUE_CHARS) -> str:
-    """Shows a value as EDN, shortened."""
+    """Formats a value as EDN, shortened to `length` characters."""
     return shorten(edn.dumps(value), length)
 
 
 def paired(ops: Iterable[Op], pending: dict[int | str, Op] | None = None) -> Iterator[Pair]:
-    """Yields each completion of a client with its invocation.
+    """Pairs each client completion with its invocation.
 
-    `pending` maps each process to its open invocation. Pass the same dict again to continue with
-    later events. Raises HistoryError for a completion without an invocation. A transaction may lack
-    one, as in the histories of Elle's README: its completion is then paired with itself.
+    `pending` maps each process to its outstanding invocation; pass the same dict again to process
+    a history incrementally. Raises HistoryError for a completion without an invocation, except in
+    transactions: Elle's example histories omit invocations, so these are paired with themselves.
     """
     pending = {} if pending is None else pending
     for op in ops:
         if op.type == "invoke":
             pending[op.process] = op
-        elif isinstance(op.process, int):  # events of the nemesis have no invocation
+        elif isinstance(op.process, int):  # nemesis events have no invocation
             invocation = pending.pop(op.process, op if op.f == "txn" else None)
             if invocation is None or invocation.f != op.f:
                 raise HistoryError(
-                    f"process {op.process} completes a {op.f} (index {op.index}) that it did not "
-                    "invoke"
+                    f"process {op.process} completes a {op.f} at index {op.index} without a "
+                    "matching invocation"
                 )
             yield Pair(op, invocation)
 
 
 def operations(ops: Iterable[Op], until: int = 0) -> list[Operation]:
-    """Joins invocations and completions, in the order of invocation.
+    """Combines invocations with their completions, in invocation order.
 
-    An operation without a completion is an `info` operation that ends at the time `until`. Raises
-    HistoryError for a completion without an invocation, and for a cas without two values.
+    An operation that never completed becomes an `info` operation that ends at time `until`. Raises
+    HistoryError for a completion without an invocation, or a cas whose value is not a pair.
     """
     events = list(ops)
     completions = {invocation.index: op for op, invocation in paired(events)}
-    return [
-        _operation(op, completions.get(op.index) or Op(op.process, "info", op.f, None, until, 0))
-        for op in events
-        if op.type == "invoke" or completions.get(op.index) is op
-    ]
+    result = []
+    for op in events:
+        if completion := completions.get(op.index):
+            result.append(_operation(op, completion))
+        elif op.type == "invoke":
+            result.append(_operation(op, Op(op.process, "info", op.f, None, until, 0)))
+    return result
 
 
 def _operation(invocation: Op, completion: Op) -> Operation:
-    is_pair = isinstance(invocation.value, list) and len(invocation.value) == 2
-    if invocation.f == "cas" and not is_pair:
+    if invocation.f == "cas" and not _is_pair(invocation.value):
         raise HistoryError(
             f"the value of the cas at index {invocation.index} must be [from to], "
             f"not {show(invocation.value)}"
@@ -169,22 +171,20 @@ def _operation(invocation: Op, completion: Op) -> Operation:
 
 
 def clients(ops: Iterable[Op]) -> list[Op]:
-    """Returns the clients' events, without those of the nemesis."""
+    """Returns the client events, leaving out the nemesis."""
     return [op for op in ops if isinstance(op.process, int)]
 
 
 def by_key(ops: Iterable[Op]) -> dict[Any, list[Op]]:
     """Splits a history by key, and removes the key from the values.
 
-    A history without keys is one of a single register, returned under the key None. An invocation
-    has no key if it is a transaction, a read of nil, a write of a value other than a pair, or a cas
-    whose second value is not a pair. If other reads have a key (`[key nil]`), HistoryError names
-    the invocation that lacks one.
+    A history without keys describes a single register and is returned under the key None. Raises
+    HistoryError if some reads have a key (`[key nil]`) but another invocation does not.
     """
     events = clients(ops)
-    keyless = next((op for op in events if op.type == "invoke" and not _has_key(op)), None)
+    keyless = next((op for op in events if op.type == "invoke" and not has_key(op)), None)
     if keyless:
-        if not any((op.type, op.f) == ("invoke", "read") and _has_key(op) for op in events):
+        if not any((op.type, op.f) == ("invoke", "read") and has_key(op) for op in events):
             return {None: events}
         form = "[key [from to]]" if keyless.f == "cas" else "[key value]"
         raise HistoryError(
@@ -192,25 +192,29 @@ def by_key(ops: Iterable[Op]) -> dict[Any, list[Op]]:
             f"{show(keyless.value)}, not {form}"
         )
     keys: dict[Any, list[Op]] = {}
-    key_of: dict[int | str, Any] = {}  # by process, for completions that lack the key
+    key_of: dict[int | str, Any] = {}  # each process's current key; completions may omit it
     for op in events:
         value = op.value
-        if op.type == "invoke" or _has_key(op):
+        if op.type == "invoke" or has_key(op):
             key, value = op.value
             key_of[op.process] = edn.identity(key)
         keys.setdefault(key_of.get(op.process), []).append(replace(op, value=value))
     return keys
 
 
-def _has_key(op: Op) -> bool:
-    if op.f == "txn":  # two micro-operations are no key and value
+def has_key(op: Op) -> bool:
+    """Returns whether the event's value has the form [key value], or [key [from to]] for a cas."""
+    if op.f == "txn":  # a transaction with two micro-operations only looks like a pair
         return False
-    pair = isinstance(op.value, list) and len(op.value) == 2
-    return pair and (op.f != "cas" or (isinstance(op.value[1], list) and len(op.value[1]) == 2))
+    return _is_pair(op.value) and (op.f != "cas" or _is_pair(op.value[1]))
+
+
+def _is_pair(value: Any) -> bool:
+    return isinstance(value, list) and len(value) == 2
 
 
 def to_map(op: Op) -> dict[Keyword, Any]:
-    """Returns an event as a map, with its entries in Jepsen's order."""
+    """Converts an event to an EDN map, with its entries in Jepsen's order."""
     entries = edn.keyed(
         {
             "index": op.index,
@@ -226,9 +230,9 @@ def to_map(op: Op) -> dict[Keyword, Any]:
 
 
 def node_faults(events: Iterable[Op]) -> Iterator[tuple[int, str, str]]:
-    """Yields (time, node, change) for each kill, start, pause and resume of the nemesis."""
+    """Yields (time, node, change) each time the nemesis kills, starts, pauses or resumes a node."""
     for op in events:
         if op.process == "nemesis" and isinstance(op.value, dict):
             for node, change in op.value.items():
-                if isinstance(change, Keyword):  # of other faults it is a number
+                if isinstance(change, Keyword):  # other faults map nodes to numbers
                     yield op.time, node, change.name

@@ -1,14 +1,14 @@
-"""The journal of a run's messages: source, destination, and times of sending and receipt.
+"""The journal: every message of a run, with the times at which it was sent and received.
 
-The real Maelstrom keeps such a journal too, and draws messages.svg of it. Ours is messages.jsonl,
-with a JSON object on each line, in the order of sending:
+It is stored as messages.jsonl, one JSON object per line, in the order sent:
 
     {"id": 7, "src": "n0", "dest": "n1", "sent": 2000000, "received": [12000000],
      "type": "append_entries", "msg_id": 3, "in_reply_to": null, "body": {...}}
 
-Times are in ns, on the history's clock. A message that was lost, or in flight at the end, has no
-time of receipt. A duplicated message may have two. The field "lost" names the fault that lost a
-message, or is "down" for a dead receiver. A long body is replaced by an excerpt, a string.
+Times are in ns, on the same clock as the history. "received" is empty if the message was lost or
+still in flight when the run ended, and may have two entries if it was duplicated. "lost" names the
+fault that dropped the message, or is "down" if the receiver was not running. A long body is stored
+as a truncated string.
 """
 
 from __future__ import annotations
@@ -19,92 +19,107 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from workbench.model.history import shorten
+from workbench.model.history import MAX_VALUE_CHARS, shorten
 from workbench.model.protocol import Body, Message
 
 MAX_MESSAGES_KEPT = 200_000  # half from the start of the run, half from its end
-MAX_BODY_CHARS = 1_000  # in messages.jsonl
-MAX_TOTAL_BODY_CHARS = 20_000_000  # in memory; beyond this, bodies are cut to MAX_BODY_CHARS
-MAX_TYPE_CHARS = 60
-MAX_QUOTED_BODY_CHARS = 300  # in a diagnostic
-# Made once: making an encoder is slow.
+MAX_BODY_CHARS = 1_000  # longer bodies are truncated in messages.jsonl
+BODY_MEMORY_BUDGET = 20_000_000  # characters; once exceeded, bodies are truncated in memory too
+PROTOCOL_FIELDS = ("type", "msg_id", "in_reply_to")
+# Shared, because json.dumps would build a new encoder for every message.
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
 
 
-def shown(value: Any) -> str:
-    """Returns a message, or a part of a message, as JSON short enough to quote."""
-    return shorten(_encode(value), MAX_QUOTED_BODY_CHARS)
+def show_json(value: Any) -> str:
+    """Formats a message, or part of one, as JSON that is short enough to quote."""
+    return shorten(_encode(value))
+
+
+def format_body(body: Body) -> str:
+    """Formats a body for traces and diagrams, without its ids: `write key=0 value=3`.
+
+    A field name that the type already implies is omitted: `echo "hi"`, `error 20`.
+    """
+    type = str(body.get("type", "(no type)"))
+    parts = [type]
+    for name, value in body.items():
+        if name not in PROTOCOL_FIELDS:
+            text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+            parts.append(text if type.startswith((name, "error")) else f"{name}={text}")
+    return " ".join(parts)
 
 
 @dataclass(slots=True)
 class Envelope:
-    """A message of the journal."""
+    """A message and its delivery metadata."""
 
     id: int
     src: str
     dest: str
     sent_at: int  # ns
     type: str
-    body: str  # JSON text, or an excerpt of it, with …
+    body: str  # JSON text; truncated unless `is_whole`
     received_at: list[int] = field(default_factory=list)  # ns; empty if it was not received
     msg_id: Any = None
     in_reply_to: Any = None
-    lost: str = ""  # the fault that lost it, or "down" if its receiver was dead
-    is_whole: bool = True  # False if only an excerpt of the body was kept, which may be JSON, too
+    lost: str = ""  # the fault that dropped it, or "down" if the receiver was not running
+    is_whole: bool = True  # stored explicitly, because a truncated body can still be valid JSON
 
     @property
     def content(self) -> Body:
-        """The body; {} if only an excerpt of it was kept."""
+        """The parsed body, or {} if it was truncated."""
         body = json.loads(self.body) if self.is_whole else {}
         return body if isinstance(body, dict) else {}
 
     @property
-    def shown(self) -> str:
-        """The body, short enough to quote."""
-        return shorten(self.body, MAX_QUOTED_BODY_CHARS)
+    def excerpt(self) -> str:
+        """The body as JSON that is short enough to quote."""
+        return shorten(self.body)
 
 
 class Journal(dict[int, Envelope]):
-    """The messages of a run by id, in the order of sending. The ids count from 0.
+    """The messages of a run by id, in the order sent. Ids are consecutive and start at 0.
 
-    Beyond MAX_MESSAGES_KEPT messages, the journal drops those in the middle of the run.
+    To bound memory, a run with more than MAX_MESSAGES_KEPT messages loses those in the middle.
     """
 
     def __init__(self, messages: Iterable[Envelope] = ()) -> None:
         super().__init__((message.id, message) for message in messages)
-        self.count = len(self)  # of all messages that were sent
-        self.traffic = Counter[tuple[str, str, str]]()  # of all events: by event, src and dest
-        self._half, self._free_chars = MAX_MESSAGES_KEPT // 2, MAX_TOTAL_BODY_CHARS
+        self.count = len(self)  # messages sent, including those no longer kept
+        self.traffic = Counter[tuple[str, str, str]]()  # counts by (event, src, dest)
+        self._free_chars = BODY_MEMORY_BUDGET
 
     def log(self, event: str, message: Message, time: int) -> None:
-        """Records that a message is sent ("send"), received ("recv") or lost, as Network.watch."""
-        id = message["id"]
+        """Records a network event: "send", "recv", or the reason that the message was lost."""
         self.traffic[event, message["src"], message["dest"]] += 1
         if event == "send":
-            body = message["body"]
-            text = _encode(body)
-            is_whole = len(text) < self._free_chars
-            text = text if is_whole else shorten(text, MAX_BODY_CHARS)
-            self._free_chars -= len(text)
-            type = shorten(str(body.get("type")), MAX_TYPE_CHARS)
-            self[id] = Envelope(
-                id,
-                message["src"],
-                message["dest"],
-                time,
-                type,
-                text,
-                [],
-                body.get("msg_id"),
-                body.get("in_reply_to"),
-                is_whole=is_whole,
-            )
-            self.count = id + 1
-            if id >= 2 * self._half:  # drop the oldest message of the journal's second half
-                self._free_chars += len(self.pop(id - self._half).body)
-        elif (entry := self.get(id)) and event == "recv":
-            entry.received_at.append(time)
-        elif entry:
-            entry.lost = event
-            if event == "down":
-                entry.received_at.pop()
+            self._add(message, time)
+        elif envelope := self.get(message["id"]):
+            if event == "recv":
+                envelope.received_at.append(time)
+            else:
+                envelope.lost = event
+            if event == "down":  # the network delivered it, but no process was there to read it
+                envelope.received_at.pop()
+
+    def _add(self, message: Message, time: int) -> None:
+        id, body = message["id"], message["body"]
+        text = _encode(body)
+        is_whole = len(text) < self._free_chars
+        if not is_whole:
+            text = shorten(text, MAX_BODY_CHARS)
+        self._free_chars -= len(text)
+        self[id] = Envelope(
+            id,
+            message["src"],
+            message["dest"],
+            sent_at=time,
+            type=shorten(str(body.get("type")), MAX_VALUE_CHARS),
+            body=text,
+            msg_id=body.get("msg_id"),
+            in_reply_to=body.get("in_reply_to"),
+            is_whole=is_whole,
+        )
+        self.count = id + 1
+        if id >= MAX_MESSAGES_KEPT:  # evict the oldest message of the second half
+            self._free_chars += len(self.pop(id - MAX_MESSAGES_KEPT // 2).body)

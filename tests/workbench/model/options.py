@@ -9,11 +9,11 @@ from dataclasses import MISSING, dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-DEFAULT_WORKLOAD = "lin-kv"  # without -w, and for a history that fits several workloads
+DEFAULT_WORKLOAD = "lin-kv"  # also assumed for a history that matches several workloads
 DEFAULT_NODES = ("n1", "n2", "n3", "n4", "n5")
-DEFAULT_BUDGET = 1_200_000  # configurations of the lin-kv checker; each takes some 400 bytes
-CAS_NO_EFFECT, CAS_MISMATCH = "nothing", "mismatch"  # meanings of a failed cas without an error
-JEPSEN_KINDS = ("one", "majority", "majorities-ring", "minority-third")  # of partitions
+DEFAULT_BUDGET = 1_200_000  # states that the lin-kv checker may visit, about 400 bytes each
+CAS_NO_EFFECT, CAS_MISMATCH = "nothing", "mismatch"  # the values of --failed-cas
+JEPSEN_KINDS = ("one", "majority", "majorities-ring", "minority-third")  # partition kinds
 KILL_TARGETS = ("one", "minority", "majority", "all")
 KILLING_FAULTS = {"kill", "corrupt"}
 DATA_DIR_VARIABLE = "MAELSTROM_DATA_DIR"
@@ -26,14 +26,14 @@ class Settings:
 
     node_count: int = 1
     topology: str = "grid"
-    key_count: int = 10  # keys that transactions use at a time
+    key_count: int = 10  # keys in use by transactions at any one time
     max_txn_length: int = 4  # in micro-operations
-    max_writes_per_key: int = 16  # then a new key replaces it
+    max_writes_per_key: int = 16  # after this many writes, a key is retired
     consistency_models: tuple[str, ...] = ("strict-serializable",)
     lenient: bool = False  # whether lin-kv ignores error 20, as the real Maelstrom does
     recovery: float = 10.0  # seconds without faults before the final reads
-    budget: int = DEFAULT_BUDGET  # for each key of lin-kv
-    initial_value: Any = None  # of a register; None for an absent key
+    budget: int = DEFAULT_BUDGET  # per lin-kv key
+    initial_value: Any = None  # a register's value before any write; None if the key is absent
     failed_cas: str = CAS_NO_EFFECT
 
 
@@ -43,16 +43,16 @@ class Options(Settings):
 
     workload: str = DEFAULT_WORKLOAD
     bin: Path
-    args: tuple[str, ...] = ()  # for the binary
-    node_count: int = field()  # without the default of Settings
-    nodes: tuple[str, ...] = DEFAULT_NODES  # their names, unless --node-count is given
+    args: tuple[str, ...] = ()  # passed to the binary
+    node_count: int = field()  # required here, unlike in Settings
+    nodes: tuple[str, ...] = DEFAULT_NODES  # node names; empty if --node-count is given
     concurrency: int
     time_limit: float = 60
     rate: float = 5
     seed: int
     operations: str = ""  # a schedule that replaces generated operations
     simulate: bool = False
-    constants: tuple[tuple[str, float], ...] = ()  # overrides in a simulated program
+    constants: tuple[tuple[str, float], ...] = ()  # module constants to override in a simulation
 
     latency: float = 0
     latency_dist: str = "constant"
@@ -80,7 +80,7 @@ class Options(Settings):
     log_net_recv: bool = False
 
     command: tuple[str, ...] = ()  # as the user typed it, plus the seed
-    notes: tuple[str, ...] = ()  # on flags that were chosen for the user, or have no effect
+    notes: tuple[str, ...] = ()  # remarks about implied or ignored flags, printed at startup
 
     @property
     def node_ids(self) -> list[str]:
@@ -95,16 +95,17 @@ class Options(Settings):
 
     @property
     def is_trial(self) -> bool:
-        """Whether the test has so few operations that correct nodes may reject them all."""
+        """Whether this is a short, scripted test, in which correct nodes may reject everything."""
         return self.trial or bool(self.operations)
 
     @property
     def shows_operations(self) -> bool:
+        """Whether each operation is printed as it happens."""
         has_few_operations = self.rate * self.time_limit <= MAX_PRINTED_OPS
         return self.verbose or (has_few_operations and not self.is_trial)
 
     def node_of(self, process: int) -> str:
-        """Returns the node that a process talks to."""
+        """Returns the node to which a client process sends its requests."""
         return self.node_ids[process % self.concurrency % self.node_count]
 
 
@@ -117,16 +118,17 @@ def launcher() -> str:
 
 
 def to_argv(options: Options) -> list[str]:
-    """Returns the shortest arguments of `./maelstrom test` that select these options."""
+    """Returns the `./maelstrom test` arguments that reproduce these options, omitting defaults."""
     path = os.path.relpath(options.bin)
-    values = {"workload": "", "bin": "", **vars(options)}  # these two come first
+    values = {"workload": "", "bin": "", **vars(options)}  # puts these two first
     values["bin"] = options.bin if path.startswith("..") else path
     values["data_dirs"] = options.data_dirs and KILLING_FAULTS.isdisjoint(options.nemesis)
     values["constants"] = tuple(f"{name}={json.dumps(n)}" for name, n in options.constants)
-    unused = "node_count" if len(options.nodes) == options.node_count else "nodes"
+    redundant = "node_count" if len(options.nodes) == options.node_count else "nodes"
+    omitted = {redundant, "args", "recovery", "command", "notes"}
     argv = []
     for name, value in values.items():
-        if name in (unused, "args", "recovery", "command", "notes") or value == DEFAULTS.get(name):
+        if name in omitted or value == DEFAULTS.get(name):
             continue
         argv.append("-w" if name == "workload" else f"--{name.replace('_', '-')}")
         if isinstance(value, list | tuple):

@@ -1,4 +1,4 @@
-"""Maelstrom's protocol (doc/protocol.md): messages, error codes, services, and how they fail."""
+"""Maelstrom's protocol (doc/protocol.md): messages, services, error codes and exceptions."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ Body = dict[str, Any]
 Message = dict[str, Any]
 
 KV_TYPES = ("read", "write", "cas")
-# The types of the requests that each service knows.
+# The request types that each service supports.
 SERVICE_TYPES = {"lin-kv": KV_TYPES, "lin-tso": ("ts",), "lww-kv": KV_TYPES, "seq-kv": KV_TYPES}
-# Maelstrom's errors by code: name, and whether the error is definite. After a definite error the
-# operation had no effect (doc/protocol.md, "Errors").
+# Maelstrom's errors: code -> (name, is_definite). A definite error guarantees that the operation
+# had no effect (doc/protocol.md, "Errors").
 ERRORS: Mapping[int, tuple[str, bool]] = {
     0: ("timeout", False),
     1: ("node-not-found", True),
@@ -32,15 +32,15 @@ ERRORS: Mapping[int, tuple[str, bool]] = {
 }
 NET_TIMEOUT = Keyword("net-timeout")
 MALFORMED = Keyword("malformed-rpc-response")
-INDETERMINATE_PREFIX = "indeterminate: "  # begins the error if the client threw an exception
+INDETERMINATE_PREFIX = "indeterminate: "  # Jepsen's prefix for an exception in a client
 
 
 class NoReply(Exception):
-    """No reply came before the time-out."""
+    """A request timed out."""
 
 
 class Refused(Exception):
-    """The reply is an error."""
+    """The node replied with an error."""
 
     def __init__(self, reply: Body) -> None:
         self.reply = reply
@@ -57,7 +57,7 @@ class Malformed(ValueError):
 
 
 class Crashed(Exception):
-    """Raised by an operation to end with an unknown outcome, and to end its client."""
+    """Raised by an operation to complete with an unknown outcome and retire its client."""
 
 
 class RunFailure(Stop):
@@ -79,31 +79,31 @@ class Aborted(RunFailure):
 
 
 class Client(Protocol):
-    """What a workload needs of a client. It sends one request at a time to one node."""
+    """The interface that workloads use to send requests, one at a time, to a single node."""
 
     node_id: str
     state: dict[str, Any]  # for the workload's own use
 
     async def call(self, type: str, fields: Body | None = None, *reply_keys: str) -> Body:
-        """Returns the reply, which must have exactly these keys. Otherwise raises Malformed."""
+        """Like `ask`, but raises Malformed unless the reply has exactly `reply_keys`."""
 
     async def ask(self, type: str, fields: Body | None = None) -> Body:
-        """Returns the reply without checking it. Both methods raise NoReply or Refused."""
+        """Sends a request and returns the unvalidated reply. Raises NoReply or Refused."""
 
 
 def expect(reply: Body, type: str, keys: set[str]) -> None:
-    """Raises Malformed unless a reply has this type and, besides the protocol's, only `keys`."""
+    """Raises Malformed unless the reply has this type and exactly `keys`, apart from its ids."""
     if reply.get("type") != type:
         raise Malformed("wrong-type", expected_type=type)
     if missing := sorted(keys - reply.keys()):
         raise Malformed("missing-field", field=missing[0], spelling=spelling(missing[0], reply))
     if extra := sorted(reply.keys() - keys - {"type", "msg_id", "in_reply_to"}):
         raise Malformed("extra-fields", fields=extra)
-    if reply.get("msg_id", 0).__class__ is not int:
+    if reply.get("msg_id", 0).__class__ is not int:  # isinstance would accept a bool
         raise Malformed("not-an-integer", field="msg_id")
 
 
 def spelling(field: str, keys: Iterable[str]) -> str | None:
-    """Returns a key that misspells `field`, such as InReplyTo for in_reply_to."""
+    """Returns a misspelling of `field` among `keys`, such as InReplyTo for in_reply_to."""
     matches = (key for key in keys if key.lower().replace("_", "") == field.replace("_", ""))
     return next((key for key in matches if key != field), None)

@@ -1,4 +1,4 @@
-"""The record of a run: the test fills it, and other modules read it during or after the run."""
+"""The record of a run: everything that the runner observed, and queries over it."""
 
 from __future__ import annotations
 
@@ -20,49 +20,49 @@ from workbench.model.protocol import SERVICE_TYPES
 from workbench.model.schedule import ScheduledOp
 from workbench.model.verdict import Results, get
 
-MAX_EXCERPT_CHARS = 300
 Value = TypeVar("Value")
 
 
 @dataclass(frozen=True)
 class Pipes:
-    """The stdin and stdout of a process at a moment."""
+    """A snapshot of the state of a node's stdin and stdout."""
 
-    deaf_since: int | None = None  # ns; last read of a node that leaves input unread, else None
-    unended: int = 0  # size in bytes of an unfinished line on stdout
-    rest: str = ""  # an excerpt of that line
+    unread_since: int | None = None  # ns; if input is waiting, when the node last read from stdin
+    partial_bytes: int = 0  # length of an unterminated line on stdout
+    partial_line: str = ""  # an excerpt of that line
     is_closed: bool = False  # whether the node has closed stdout
 
     @classmethod
-    def of(cls, deaf_since: int | None, rest: bytes, is_closed: bool) -> Pipes:
-        """Builds the state. Ignores an unfinished line with an open brace: more of it may come."""
-        size = len(rest) if rest.count(b"{") <= rest.count(b"}") else 0
-        excerpt = shorten(rest.decode(errors="replace"), MAX_EXCERPT_CHARS) if size else ""
-        return cls(deaf_since, size, excerpt, is_closed)
+    def of(cls, unread_since: int | None, buffered: bytes, is_closed: bool) -> Pipes:
+        """Takes a snapshot. Ignores buffered output with an open brace: it may still be growing."""
+        if buffered.count(b"{") > buffered.count(b"}"):
+            buffered = b""
+        excerpt = shorten(buffered.decode(errors="replace"))
+        return cls(unread_since, len(buffered), excerpt, is_closed)
 
 
 @dataclass(frozen=True)
 class RequestTimeout:
-    """A client's request without a reply in time, and the nodes at the moment of the time-out."""
+    """A client request that timed out, and the state of the nodes' pipes at that moment."""
 
-    time: int  # ns, as all times here
-    id: int  # of the request
+    time: int  # ns
+    id: int  # the request's id in the journal
     pipes: dict[str, Pipes]  # by node
 
 
 @dataclass
 class Metadata:
-    """The data of a run that no other file holds. metadata.json stores it with the options."""
+    """Facts about a run beyond its history and journal. Stored in metadata.json."""
 
-    unanswered: list[RequestTimeout] = field(default_factory=list)  # the first time-outs of the run
+    unanswered: list[RequestTimeout] = field(default_factory=list)  # only the earliest timeouts
     live_findings: list[Finding] = field(default_factory=list)  # found while the test ran
     checker_findings: list[Finding] = field(default_factory=list)
-    clients: list[str] = field(default_factory=list)  # the client's id for each history event
+    clients: list[str] = field(default_factory=list)  # client id, by history index
     violation: Finding | None = None  # a protocol violation or, with --strict, the first warning
     abort: Finding | None = None  # why the run could not continue
     interruption: Finding | None = None
-    start: int = 0  # ns; when operations may start
-    end: int = 0  # ns; when the run ended
+    start: int = 0  # ns; when setup finished and operations could start
+    end: int = 0  # ns
 
     @property
     def early_end(self) -> Finding | None:
@@ -72,18 +72,18 @@ class Metadata:
 
 @dataclass
 class Call:
-    """A request, and the first message that replies to it."""
+    """A request and its first reply, if any."""
 
     request: Envelope
     reply: Envelope | None = None
 
     def is_answered(self, time: float) -> bool:
-        """Tells whether the reply had arrived at this time."""
+        """Returns whether the reply had arrived by `time` (ns)."""
         return bool(self.reply and self.reply.received_at and self.reply.received_at[0] <= time)
 
 
 class CachedQuery(Generic[Value]):
-    """A property of a record. It is cached until the history or the journal grows."""
+    """Like `cached_property`, but recomputed when the record's history or journal has grown."""
 
     def __init__(self, compute: Callable[[Any], Value]) -> None:
         self._compute = compute
@@ -99,22 +99,18 @@ class CachedQuery(Generic[Value]):
 
 @dataclass(eq=False)
 class Record:
-    """All data of a run. A field's comment names the file that stores the field."""
+    """Everything known about a run. The comments name the file in which each field is stored."""
 
-    options: Options  # metadata.json; None if another program made the run, which is not explained
+    options: Options  # metadata.json; None for a run recorded by another tool
     folder: Path
     history: list[Op] = field(default_factory=list)  # history.edn
     journal: Journal = field(default_factory=Journal)  # messages.jsonl
     metadata: Metadata = field(default_factory=Metadata)  # metadata.json
     results: Results = field(default_factory=dict)  # results.edn
-    unreadable_files: dict[str, str] = field(
-        default_factory=dict
-    )  # files that cannot be read, and why
-    # Kept in memory only, and in no file
-    steps: list[ScheduledOp] = field(default_factory=list)  # all operations but the final reads
+    # Not stored:
+    unreadable_files: dict[str, str] = field(default_factory=dict)  # name -> error; "" if missing
+    steps: list[ScheduledOp] = field(default_factory=list)  # all operations except final reads
     query_cache: dict[CachedQuery[Any], tuple[Any, Any]] = field(default_factory=dict, init=False)
-
-    # Queries
 
     @property
     def valid(self) -> bool | None:
@@ -142,14 +138,14 @@ class Record:
 
     @CachedQuery
     def messages(self) -> list[Envelope]:
-        """The messages that were kept, in the order of sending."""
+        """The messages that the journal kept, in the order sent."""
         return [*self.journal.values()]
 
     @CachedQuery
     def gap(self) -> tuple[float, float]:
-        """The time span whose messages were dropped: a long run keeps only its first and last.
+        """The time span (ns) of the messages that the journal evicted from a long run.
 
-        Both ends are infinite if all messages were kept.
+        Both ends are infinite if the journal is complete.
         """
         for before, after in pairwise(self.messages):
             if after.id > before.id + 1:
@@ -158,34 +154,36 @@ class Record:
 
     @CachedQuery
     def is_whole(self) -> bool:
-        """Whether all messages were kept, each with its whole body."""
+        """Whether the journal has every message, with no body truncated."""
         return self.gap[0] == math.inf and all(message.is_whole for message in self.messages)
 
     @CachedQuery
     def between_servers(self) -> list[Envelope]:
-        """The messages of nodes to each other and to services, and the replies."""
+        """The messages among nodes and services, that is, those not involving a client."""
         servers = {*self.options.node_ids, *SERVICE_TYPES}
         return [message for message in self.messages if servers >= {message.src, message.dest}]
 
     @CachedQuery
     def calls(self) -> dict[int, Call]:
-        """The requests of clients and nodes, by the id of their message."""
-        calls, latest = dict[int, Call](), dict[tuple[str, str], Call]()  # by sender and msg_id
+        """All requests from clients and nodes, with their replies, by the request's journal id."""
+        calls: dict[int, Call] = {}
+        latest: dict[tuple[str, str], Call] = {}  # by (sender, msg_id)
         for message in self.messages:
-            if message.in_reply_to is not None or self.is_client(message.dest):
+            is_reply = message.in_reply_to is not None or self.is_client(message.dest)
+            if is_reply:
                 call = latest.get((message.dest, str(message.in_reply_to)))
                 has_valid_id = self.is_node(message.dest) or type(message.in_reply_to) is int
                 if call and has_valid_id and not call.reply:
                     call.reply = message
-                if message.msg_id is not None:
-                    latest[message.src, str(message.msg_id)] = Call(message)
-            elif message.msg_id is not None:
-                calls[message.id] = latest[message.src, str(message.msg_id)] = Call(message)
+            if message.msg_id is not None:
+                latest[message.src, str(message.msg_id)] = call = Call(message)
+                if not is_reply:
+                    calls[message.id] = call
         return calls
 
     @CachedQuery
     def request_by_reply(self) -> dict[int, Envelope]:
-        """The request that each reply answers, by the id of the reply."""
+        """Maps the journal id of each reply to its request."""
         return {call.reply.id: call.request for call in self.calls.values() if call.reply}
 
     @CachedQuery
@@ -196,7 +194,7 @@ class Record:
         return by_sender
 
     def sent_by(self, name: str, start: float, end: float) -> list[Envelope]:
-        """Returns the messages of a node, service or client from `start` to `end`, inclusive."""
+        """Returns the messages that `name` sent between `start` and `end` (ns, inclusive)."""
         messages = self._sent.get(name, [])
         first = bisect_left(messages, start, key=lambda message: message.sent_at)
         return messages[first : bisect_right(messages, end, key=lambda message: message.sent_at)]
@@ -208,12 +206,12 @@ class Record:
 
     @CachedQuery
     def operations(self) -> dict[int, Pair]:
-        """The ended operations, by the indices of both events."""
+        """The completed operations, each under the indices of both its events."""
         pairs = [*paired(clients(self.history))]
         return {op.index: pair for pair in pairs for op in pair}
 
     def last_call_of(self, end: Op) -> Call | None:
-        """Returns the last request of an operation, from its completion."""
+        """Returns the last request sent for the operation whose completion is `end`."""
         _, invocation = self.operations[end.index]
         messages = self.sent_by(self.client_of(end), invocation.time, end.time)
         calls = [self.calls[message.id] for message in messages if message.id in self.calls]
@@ -221,7 +219,7 @@ class Record:
 
     @CachedQuery
     def unanswered(self) -> list[tuple[RequestTimeout, Call]]:
-        """The requests that got no reply in time, if all messages until then were kept."""
+        """The requests that timed out, except those that overlap the journal's gap."""
         start, end = self.gap
         return [
             (timeout, call)

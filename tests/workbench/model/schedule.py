@@ -1,8 +1,8 @@
-"""Operations that the user lists instead of random ones: --operations '[0.1 0 :write [0 3]]'.
+"""Schedules: explicit operations that replace generated ones, as given to --operations.
 
-Each is written in EDN, as in history.edn: the time in seconds since the first operation may start,
-the number of the client, and f and value of the operation. Client 4 of 3 nodes asks the node 4 mod
-3, the second one.
+Each operation is an EDN vector such as `[0.1 0 :write [0 3]]`: the start time in seconds after
+setup, the client number, and the operation's :f and :value as in history.edn. Client i sends its
+requests to node i mod node-count.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from workbench.model import edn
 from workbench.model.edn import Keyword
 
 MAX_START_SECONDS = 10_000
-TIME_DECIMALS = 4  # 0.1 ms, less than the time that a message takes
+TIME_DECIMALS = 4  # 0.1 ms, less than the latency of any message
 
 
 class ScheduledOp(NamedTuple):
-    """An operation, and when its client starts it."""
+    """An operation that a given client invokes at a given time (in seconds)."""
 
     time: float
     client: int
@@ -27,7 +27,7 @@ class ScheduledOp(NamedTuple):
 
 
 def text(steps: Iterable[ScheduledOp]) -> str:
-    """Returns the operations as EDN text."""
+    """Formats a schedule as EDN."""
     return " ".join(
         edn.dumps([round(step.time, TIME_DECIMALS), step.client, Keyword(step.f), step.value])
         for step in steps
@@ -35,15 +35,17 @@ def text(steps: Iterable[ScheduledOp]) -> str:
 
 
 def steps(text: str) -> list[ScheduledOp]:
-    """Parses operations from EDN text. Raises ValueError for any other form."""
+    """Parses a schedule. Raises ValueError if it is malformed."""
     operations = []
-    for _, form in edn.numbered(text):
+    for _, form in edn.read_forms(text):
         match form:
             case [int() | float() as time, int() as client, Keyword(name=f), value] if (
                 0 <= time <= MAX_START_SECONDS and client >= 0
             ):
                 operations.append(ScheduledOp(time, client, f, value))
             case _:
-                shape = "[SECONDS CLIENT :f VALUE], for example [0.1 0 :write [0 3]]"
-                raise ValueError(f"each operation is {shape}, not {edn.dumps(form)}")
+                raise ValueError(
+                    "expected [SECONDS CLIENT :f VALUE], such as [0.1 0 :write [0 3]], "
+                    f"but got {edn.dumps(form)}"
+                )
     return operations

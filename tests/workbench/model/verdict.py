@@ -7,10 +7,9 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from workbench.model import edn
 from workbench.model.edn import Keyword, Symbol, keyed
 from workbench.model.finding import Code, Finding, merged
-from workbench.model.history import Op, shorten
+from workbench.model.history import Op, shorten, show
 
 Results = dict[Keyword, Any]
 
@@ -18,9 +17,7 @@ VALID = Keyword("valid?")
 UNKNOWN = Keyword("unknown")
 VERDICT_WORDS = {True: "valid", False: "invalid", None: "unknown"}
 
-MAX_ENTRY_CHARS = 100
-MAX_ALL_ENTRIES_CHARS = 600
-# Lists of faults in the results of a checker, and the names of these faults.
+# The result entries that list anomalies, and the name under which each anomaly is reported.
 ANOMALY_BY_ENTRY = {
     "duplicated": "duplicated",  # unique-ids
     "errors": "errors",  # echo and the counters
@@ -34,8 +31,8 @@ class Verdict:
     """The result of checking a history."""
 
     valid: bool | None  # None if unknown
-    # The map that Maelstrom prints under :workload. Where results.edn has a message, this map has
-    # the Finding.
+    # The map that Maelstrom prints under :workload. It holds Findings, which are rendered as text
+    # when results.edn is written.
     results: Results
     # Reasons explain an invalid or unknown verdict. Warnings are anomalies that Jepsen's checker
     # misses; they do not affect `valid`.
@@ -68,10 +65,10 @@ class Verdict:
 
     @property
     def anomalies(self) -> list[str]:
-        """Returns the sorted names of the faults that the results list.
+        """The sorted names of the anomalies in the results.
 
-        Elle and the checker of kafka name them. For other checkers they are the names of the lists
-        in ANOMALY_BY_ENTRY that are not empty.
+        Elle and the kafka checker list these names. For the other checkers, they are derived from
+        the non-empty entries in ANOMALY_BY_ENTRY.
         """
         for key in ("anomaly-types", "bad-error-types"):
             if types := get(self.results, key):
@@ -98,7 +95,7 @@ def warning(code: Code, *events: Op, **fields: Any) -> Finding:
 
 
 def merge(verdicts: Iterable[Any]) -> bool | None:
-    """Combines verdicts: False if one is False, True if all are True, else None for unknown."""
+    """Combines verdicts: False if any is False, True if all are True, otherwise None (unknown)."""
     values = set(verdicts)
     if False in values:
         return False
@@ -106,7 +103,7 @@ def merge(verdicts: Iterable[Any]) -> bool | None:
 
 
 def get(results: Any, *names: Any) -> Any:
-    """Looks up a path of names in nested maps; None if a name is missing."""
+    """Looks up a path in nested maps, like Clojure's `get-in`. Strings are treated as keywords."""
     for name in names:
         if not isinstance(results, dict):
             return None
@@ -117,7 +114,7 @@ def get(results: Any, *names: Any) -> Any:
 def invalid_parts(results: Results, path: str = "") -> Iterator[Finding]:
     """Yields a finding for each innermost part of the results that is not valid.
 
-    Maelstrom's own results have no findings, only entries such as `:lost [17]`.
+    This explains the real Maelstrom's results, which only have entries such as `:lost [17]`.
     """
     verdict = get(results, "valid?")
     if verdict is True:
@@ -128,16 +125,11 @@ def invalid_parts(results: Results, path: str = "") -> Iterator[Finding]:
         if isinstance(item, dict)
         for finding in invalid_parts(item, f"{path} {str(key).removeprefix(':')}")
     ]
-    entries = [
-        f"{key} {shorten(edn.dumps(item), MAX_ENTRY_CHARS)}"
-        for key, item in results.items()
-        if key != VALID
-    ]
     if inner or verdict is None:
         yield from inner
     else:
-        excerpt = shorten(", ".join(entries), MAX_ALL_ENTRIES_CHARS)
-        yield reason("failed-result", part=path.strip(), entries=excerpt)
+        entries = ", ".join(f"{key} {show(item)}" for key, item in results.items() if key != VALID)
+        yield reason("failed-result", part=path.strip(), entries=shorten(entries))
 
 
 def type_change(value: Any, written: Container[Any], *key: Any) -> dict[str, Any]:

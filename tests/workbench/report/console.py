@@ -13,7 +13,7 @@ from statistics import median_low
 
 from workbench.clock import SECOND, milliseconds, now
 from workbench.model.history import Op, outcome, paired, shorten
-from workbench.model.journal import shown
+from workbench.model.journal import show_json
 from workbench.model.protocol import Aborted, Message
 from workbench.model.record import Record
 from workbench.run.observer import Observer
@@ -115,7 +115,7 @@ class Progress(Observer):
 
     def on_message(self, event: str, message: Message) -> None:
         if getattr(self._record.options, f"log_net_{event}", False):
-            self._console.info("net", f":{event} {shown(message)}")
+            self._console.info("net", f":{event} {show_json(message)}")
 
     def on_stderr(self, node_id: str, line: str) -> None:
         if state := parse_state(node_id, line):

@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import Any
 
 from workbench.clock import SECOND, now
-from workbench.model.history import shorten
+from workbench.model.history import MAX_EXCERPT_CHARS, shorten
 from workbench.model.protocol import Aborted, Message
-from workbench.model.record import MAX_EXCERPT_CHARS, Pipes
+from workbench.model.record import Pipes
 from workbench.run.guard import Guard
 from workbench.run.validation import excerpt
 from workbench.store import tracebacks
@@ -267,7 +267,7 @@ def _start_failure(program: str, error: OSError) -> Aborted:
 
 def exit_failure(node_id: str, status: int, stderr: Sequence[str], program: str) -> Aborted:
     """Returns the error for a process that exited. A negative `status` is a signal's number."""
-    lines = [shorten(line, MAX_EXCERPT_CHARS) for line in stderr[-MAX_STDERR_LINES:]]
+    lines = [shorten(line) for line in stderr[-MAX_STDERR_LINES:]]
     error, location = [tracebacks.Failure("", ""), *tracebacks.failures(stderr)][-1]
     signals = {-number.value: number.name for number in signal.Signals}
     return Aborted(
@@ -276,7 +276,7 @@ def exit_failure(node_id: str, status: int, stderr: Sequence[str], program: str)
         case=None if error else "stderr" if lines else "silent",
         status=status if status >= 0 else None,
         signal=signals.get(status, f"signal {-status}") if status < 0 else None,
-        error=shorten(error, MAX_EXCERPT_CHARS),
+        error=shorten(error),
         location=location,
         output="\n".join(lines),
         program=program,

@@ -9,9 +9,9 @@ from typing import Any
 
 from workbench.model.finding import Code, Finding, Severity, merged
 from workbench.model.history import shorten
-from workbench.model.journal import shown
+from workbench.model.journal import show_json
 from workbench.model.protocol import Aborted, Malformed, Message, ProtocolViolation, spelling
-from workbench.model.record import MAX_EXCERPT_CHARS, Record
+from workbench.model.record import Record
 from workbench.run.client import Client
 from workbench.run.network import Network
 from workbench.workloads import expected_reply
@@ -72,7 +72,11 @@ class Validator:
                 raise ProtocolViolation("late-reply", node_id, **details)
             return None
         if dest not in network.servers and dest not in network.clients:
-            details = {"dest": shown(dest), "servers": [*network.servers], "output": excerpt(line)}
+            details = {
+                "dest": show_json(dest),
+                "servers": [*network.servers],
+                "output": excerpt(line),
+            }
             raise ProtocolViolation("unknown-destination", node_id, **details)
         if src != node_id:
             details = {"src": src, "is_swapped": dest == node_id, "output": excerpt(line)}
@@ -89,18 +93,18 @@ class Validator:
             return {"case": "missing-fields", "fields": missing, **hints}
         for name, kind in MESSAGE_FIELDS.items():
             if type(message.get(name, 0)) is not kind:
-                return {"case": "field-type", "field": name, "value": shown(message[name])}
+                return {"case": "field-type", "field": name, "value": show_json(message[name])}
         if extra := sorted(message.keys() - MESSAGE_FIELDS):
             return {"case": "extra-fields", "fields": extra}
         src, dest = message["src"], message["dest"]
         if src != node_id and src not in network.servers and src not in network.clients:
-            return {"case": "unknown-source", "value": shown(src)}
+            return {"case": "unknown-source", "value": show_json(src)}
         # Counting brackets gives a fast upper bound of the depth.
         if line.count(b"[") + line.count(b"{") > MAX_DEPTH and _depth(message) > MAX_DEPTH:
             return {"case": "too-deep", "limit": MAX_DEPTH}
         is_known = dest in network.servers or dest in network.clients or dest in network.closed
         if not is_known and "in_reply_to" in message["body"]:
-            return {"case": "unknown-recipient", "value": shown(dest)}
+            return {"case": "unknown-recipient", "value": show_json(dest)}
         return {}
 
     def malformed_reply(self, client: Client, problem: Malformed) -> None:
@@ -121,11 +125,11 @@ def setup_failure(client: Client, error: Exception) -> Aborted:
 
 
 def _reply_details(client: Client, problem: Malformed) -> dict[str, Any]:
-    return {**problem.details, "type": client.request["type"], "output": shown(client.reply)}
+    return {**problem.details, "type": client.request["type"], "output": show_json(client.reply)}
 
 
 def excerpt(line: bytes) -> str:
-    return shorten(line.decode(errors="replace"), MAX_EXCERPT_CHARS)
+    return shorten(line.decode(errors="replace"))
 
 
 class NotAMessage(ValueError):

@@ -20,8 +20,8 @@ from workbench.model.history import (
     EVENT_TYPES,
     HistoryError,
     Op,
-    _has_key,
     clients,
+    has_key,
     paired,
     show,
     to_map,
@@ -162,7 +162,7 @@ def _from_edn(text: str, cut_off: bool) -> list[Op]:
     ops: list[Op] = []
     invocations: dict[Any, Op] = {}  # last invocation of each process
     try:
-        for line, form in edn.numbered(text):
+        for line, form in edn.read_forms(text):
             for entry in form if isinstance(form, list) else [form]:
                 try:
                     op = _event(entry, len(ops), invocations)
@@ -175,7 +175,7 @@ def _from_edn(text: str, cut_off: bool) -> list[Op]:
                     raise EDNError(line, why) from error
                 ops.append(op)
     except EDNError as error:
-        if not (ops and cut_off and error.cut_off):
+        if not (ops and cut_off and error.is_truncated):
             raise
     return _with_keys(_normalise(ops))
 
@@ -203,7 +203,7 @@ def _with_keys(ops: list[Op]) -> list[Op]:
     """
     events = [op for op in clients(ops) if op.f in KEYED_OPERATIONS]
     keys = {op.index: key for op in events if (key := op.extra("key")) is not None}
-    if not keys or all(_has_key(op) for op in events if op.type == "invoke"):
+    if not keys or all(has_key(op) for op in events if op.type == "invoke"):
         return ops
     for op, invocation in paired(events):
         for event, other in (op, invocation), (invocation, op):
@@ -330,7 +330,7 @@ def _from_log(text: str) -> Iterator[Op]:
         process, type, f, rest = match.groups()
         forms: list[Any] = []
         try:
-            for _, form in edn.numbered(rest):
+            for _, form in edn.read_forms(rest):
                 forms.append(form)
         except EDNError as problem:
             if forms:

@@ -111,7 +111,7 @@ class Fields(Formatter):
             "key": f"key {keys[0]}" if keys else "the register",
             "values": [*map(FORMATS["edn"], finding.values)],
             "ops": self.ops,
-            "messages": [journal[id].shown for id in finding.messages if has_messages],
+            "messages": [journal[id].excerpt for id in finding.messages if has_messages],
             **finding.details,
         }
 
