@@ -28,7 +28,7 @@ from typing import NamedTuple
 from workbench.cli import command_line
 from workbench.cli.arguments import CRASH_STATUS, Parser, count, number
 from workbench.clock import Interrupted, interruptible, seeded_rng
-from workbench.explain.failures import failures_in_logs
+from workbench.explain.node_bugs import errors_in_logs
 from workbench.model.history import clients, outcome
 from workbench.model.options import Options
 from workbench.model.record import Record
@@ -131,7 +131,7 @@ def simulate(options: Options) -> Outcome:
         folder = Path(name)
         run = Record(options, folder)
         verdict = run_test(run)
-        complaints = [*failures_in_logs(folder)]
+        complaints = [*errors_in_logs(folder)]
         logs = "".join(log.read_text(errors="replace") for log in folder.glob("node-logs/*"))
     coverage = {name: logs.count(line) for name, line in COVERAGE.items()}
     types = [op.type for op in clients(run.history)]

@@ -25,7 +25,7 @@ from workbench.checkers.overall import stats
 from workbench.cli import check, command_line, report
 from workbench.cli import main as cli
 from workbench.clock import MILLISECOND, SECOND
-from workbench.explain.failures import failures_in_logs
+from workbench.explain.node_bugs import errors_in_logs
 from workbench.model import edn
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
@@ -238,7 +238,7 @@ def test_an_explanation_costs_neither_the_verdict_nor_the_history(
     assert cli.main(SHORT) == 0
     out, stderr = capsys.readouterr()
     assert out.endswith(GOOD) and len(read_history(Path("store/latest"))) > 100
-    assert stderr.count("\n") == 1 and "a bug in an explanation, at " in stderr
+    assert stderr.count("\n") == 1 and "internal error at " in stderr
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
@@ -411,10 +411,10 @@ def test_similar_errors_in_the_logs_are_reported_once() -> None:
     for name in ("n1", "n2"):
         text = f"0.1  Traceback (most recent call last):\n0.1    x\n0.1  KeyError: {name[1]}\n"
         (logs / f"{name}.log").write_bytes(b"0.1  \xff\n" + text.encode())
-    (finding,) = failures_in_logs(logs.parent)
+    (finding,) = errors_in_logs(logs.parent)
     assert matches(finding, "node-error", nodes=["n1", "n2"], count=2, error="KeyError: 1")
     abort = Finding("node-exited", details={"error": "KeyError: 1"})
-    assert not [*failures_in_logs(logs.parent, abort)]
+    assert not [*errors_in_logs(logs.parent, abort)]
 
 
 # The terminal

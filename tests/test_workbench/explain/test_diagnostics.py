@@ -12,7 +12,7 @@ from test_workbench.support.simulated import ECHO, findings, simulate
 from test_workbench.support.terminal import ROOT
 from workbench.cli import command_line
 from workbench.clock import SECOND
-from workbench.explain import explain, notes, reasons, requests
+from workbench.explain import explain, node_bugs, outcomes, timeouts
 from workbench.model import journal
 from workbench.model.edn import keyed
 from workbench.model.finding import Finding
@@ -44,7 +44,7 @@ def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
     metadata = Metadata(unanswered=[late], violation=Finding("invalid-json"))
     run = Record(given, tmp_path, [], Journal(sorted(sent, key=by_time)), metadata)
-    assert not [*requests.unanswered(run)]
+    assert not [*timeouts.unanswered_requests(run)]
 
 
 def test_unread_stdin_is_reported_with_the_time_of_the_last_read(tmp_path: Path) -> None:
@@ -52,7 +52,9 @@ def test_unread_stdin_is_reported_with_the_time_of_the_last_read(tmp_path: Path)
     timeout = RequestTimeout(4 * SECOND, 0, {"n0": Pipes(unread_since=2 * SECOND)})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
     metadata = Metadata(unanswered=[timeout], interruption=Finding("interrupted"))
-    (finding,) = requests.unanswered(Record(given, tmp_path, [], Journal([request]), metadata))
+    (finding,) = timeouts.unanswered_requests(
+        Record(given, tmp_path, [], Journal([request]), metadata)
+    )
     assert matches(finding, "stdin-unread", chain=[{"node": "n0", "since": 2 * SECOND}])
 
 
@@ -139,7 +141,9 @@ def test_a_flood_of_messages_is_the_cause_if_requests_time_out(
     results = keyed({"valid?": False, "stats": keyed({"count": 20}), "net": net})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
     metadata = Metadata(unanswered=[RequestTimeout(SECOND, 2, {})], end=2 * SECOND)
-    storms = [*notes.storm(Record(given, tmp_path, [], Journal(sent), metadata, results))]
+    storms = [
+        *node_bugs.message_storm(Record(given, tmp_path, [], Journal(sent), metadata, results))
+    ]
     assert "".join(finding.severity for finding in storms) == severity
 
 
@@ -157,7 +161,7 @@ def test_endlessly_repeated_message_is_a_storm(
     net = keyed({"servers": keyed({"msgs-per-op": a_second * 2.0})})
     results = keyed({"stats": keyed({"count": 10}), "net": net})
     given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
-    storms = [*notes.storm(Record(given, tmp_path, [], Journal(sent), results=results))]
+    storms = [*node_bugs.message_storm(Record(given, tmp_path, [], Journal(sent), results=results))]
     assert bool(storms) is is_endless
     assert not storms or matches(storms[0], "message-storm", nodes=["n0", "n1"], times=5000)
 
@@ -212,4 +216,4 @@ def test_never_ok_is_detected_while_the_test_runs(tmp_path: Path) -> None:
     program = "node.on('add', lambda msg: None)\n"
     program += "node.on('read', lambda msg: node.reply(msg, {'type': 'read_ok', 'value': 0}))"
     run = simulate(tmp_path, program, "-w g-counter --time-limit 30")
-    find(reasons.never_ok_so_far(run), "never-ok", type="add")
+    find(outcomes.never_ok_so_far(run), "never-ok", type="add")

@@ -18,8 +18,7 @@ from workbench.model.history import Op
 from workbench.model.journal import Envelope, Journal
 from workbench.model.options import Options
 from workbench.model.record import Metadata, Record
-from workbench.report.trace import abridged, listing
-from workbench.report.trace.lines import Line
+from workbench.report.trace import Line, build_trace, format_trace
 from workbench.report.trace.wording import words
 
 Message = tuple[str, str, int, int, dict[str, Any], str]
@@ -65,7 +64,7 @@ def listing_lines(
     metadata = Metadata(checker_findings=[reason], clients=[*clients, *others])
     sent = sorted(sent, key=lambda message: message[2])
     run = Record(parsed(command), folder, history, Journal(journal(*sent)), metadata)
-    return abridged(listing(run))
+    return format_trace(build_trace(run))
 
 
 def test_a_listing_tells_what_matters(tmp_path: Path) -> None:
@@ -87,7 +86,7 @@ def test_a_listing_tells_what_matters(tmp_path: Path) -> None:
         *(("n2", "n1", ms, ms, {"type": "beat", "count": ms}, "") for ms in range(40, 60)),
     )
     run = Record(opts, tmp_path, [], Journal(sent), Metadata(clients=["c1", "c2"]))
-    assert abridged(listing(run)) == [
+    assert format_trace(build_trace(run)) == [
         "   0.010  c1 → n0      write key=0 value=3",
         "   0.011  n0 → n1      copy key=0 value=3  (arrives at 0.031)",
         "          n0 → n2      copy key=0 value=3  ✗ partition",
@@ -256,7 +255,7 @@ def test_a_request_that_the_network_delivers_twice_is_told(tmp_path: Path) -> No
         message.received_at.append(50 * MILLISECOND)
     history = [Op(1, "invoke", "write", [0, 3], 0, 0)]
     run = Record(parsed("-w lin-kv"), tmp_path, history, Journal(sent))
-    assert abridged(listing(run))[2:] == [
+    assert format_trace(build_trace(run))[2:] == [
         "   0.050  n0       --- got this a second time from n1: write key=0 value=3"
     ]
 
@@ -275,7 +274,7 @@ def test_the_lightest_lines_are_left_out() -> None:
         )
         for number in range(40)
     ]
-    assert abridged(lines) == [
+    assert format_trace(lines) == [
         "        ... 3 more: beat",
         "▶  0.003  n0  beat 3",
         "   0.004  n0  beat 4",
@@ -285,4 +284,4 @@ def test_the_lightest_lines_are_left_out() -> None:
         "▶  0.030  n0  beat 30",
         "        ... 9 more: beat",
     ]
-    assert len(abridged(lines[:30])) == 30
+    assert len(format_trace(lines[:30])) == 30

@@ -16,7 +16,7 @@ from test_workbench.support.protocol import LINES, message, validate
 from test_workbench.support.terminal import ROOT, maelstrom, runnable
 from workbench.cli import main as cli
 from workbench.clock import SECOND
-from workbench.explain import requests
+from workbench.explain import timeouts
 from workbench.model.finding import Code
 
 NODE = """\
@@ -154,7 +154,7 @@ def test_node_that_blocks_on_a_request_is_reported(
 ) -> None:
     """Each node sends a request, and then stops reading stdin."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(requests, "PIPE_LAG", 3 * SECOND)  # enough even on a busy machine
+    monkeypatch.setattr(timeouts, "PIPE_LAG", 3 * SECOND)  # enough even on a busy machine
     bug = f"send({dest}, 'read', key=1, msg_id=number); time.sleep(99)"
     node = runnable(tmp_path / "node", TALKING.format(python=sys.executable, bug=bug))
     cli.main(["test", "-w", "echo", "--bin", str(node), "--node-count", "2", *TWO_ECHOES])

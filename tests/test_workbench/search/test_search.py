@@ -25,7 +25,7 @@ from test_workbench.support.terminal import ENVIRONMENT, ROOT, runnable
 from workbench.cli import command_line
 from workbench.model.options import Options, to_argv
 from workbench.model.schedule import ScheduledOp, steps
-from workbench.report.trace.lines import Line
+from workbench.report.trace import Line
 from workbench.search import report, shared, workers
 from workbench.search.attempt import SmallRun, attempt
 from workbench.search.explorer import Explorer

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from workbench.explain.reasons import from_results
+from workbench.explain.outcomes import from_results
 from workbench.model import edn
 from workbench.model.finding import Code, Finding
 

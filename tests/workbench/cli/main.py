@@ -85,7 +85,7 @@ def run(options: Options) -> int:
     write_results(record, results_map(record, findings))
     store.write(record.folder / store.LOG_FILE, "".join(console.log))
     if has_page(record):
-        html.draw(record, findings)
+        html.write_record(record, findings)
     console.close()
     return status
 

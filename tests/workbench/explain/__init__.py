@@ -1,6 +1,11 @@
-"""Derives findings from the record of a run. Each explainer reads the record and yields findings.
+"""Derives findings from the record of a run.
 
-Explainers do not guess: a finding must be true of any node, in any language.
+    node_bugs   errors in the nodes' logs, Raft violations, and suspicious traffic
+    timeouts    why a request got no reply
+    outcomes    the reasons for the verdict, failed operations, and performance
+
+An explainer is a function from a record to findings. Explainers never guess: a finding must hold
+for any node, in any language.
 """
 
 from __future__ import annotations
@@ -11,40 +16,30 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 
 from workbench.clock import Interrupted
-from workbench.explain import failures, notes, reasons, requests
-from workbench.model.finding import SEVERITIES, Finding, merged
+from workbench.explain import node_bugs, outcomes, timeouts
+from workbench.model.finding import SEVERITIES, Finding
 from workbench.model.record import Record
 
 Explainer = Callable[[Record], Iterable[Finding]]
 
 # Findings of the same severity are reported in this order.
 EXPLAINERS: tuple[Explainer, ...] = (
-    failures.raft_violation,
-    failures.live,
-    notes.storm,
-    requests.before_init,
-    lambda record: merged(requests.unknown_to_a_service(record)),
-    lambda record: merged(requests.string_for_number(record)),
-    lambda record: merged(requests.unknown_to_a_node(record)),
-    failures.failures,
-    lambda record: merged(requests.unanswered(record)),
-    notes.isolated_nodes,
-    reasons.never_ok,
-    reasons.reasons,
-    reasons.many_failures,
-    notes.goals,
-    notes.missed_rate,
+    node_bugs.raft_violations,
+    node_bugs.protocol_warnings,
+    node_bugs.message_storm,
+    timeouts.message_before_init,
+    node_bugs.unsupported_service_requests,
+    node_bugs.cas_type_mismatches,
+    node_bugs.unsupported_peer_requests,
+    node_bugs.logged_errors,
+    timeouts.unanswered_requests,
+    node_bugs.isolated_nodes,
+    outcomes.never_ok,
+    outcomes.verdict_reasons,
+    outcomes.many_failures,
+    outcomes.challenge_goals,
+    outcomes.missed_rate,
 )
-
-
-def findings_of(explainer: Explainer, record: Record) -> Iterator[Finding]:
-    """Yields the findings of an explainer. If it has a bug, says so on stderr and goes on."""
-    try:
-        yield from explainer(record)
-    except Exception as error:
-        place = traceback.extract_tb(error.__traceback__)[-1]
-        where = f"{place.filename}:{place.lineno}"
-        print(f"maelstrom: a bug in an explanation, at {where}: {error!r}", file=sys.stderr)
 
 
 def explain(record: Record) -> list[Finding]:
@@ -54,9 +49,19 @@ def explain(record: Record) -> list[Finding]:
     the findings that were saved in its results.
     """
     if record.unreadable_files:
-        return reasons.from_results(record.results)
-    findings = list[Finding]()
+        return outcomes.from_results(record.results)
+    findings: list[Finding] = []
     with suppress(Interrupted):
         for explainer in EXPLAINERS:
-            findings += findings_of(explainer, record)
+            findings += _run_safely(explainer, record)
     return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
+
+
+def _run_safely(explainer: Explainer, record: Record) -> Iterator[Finding]:
+    """Runs an explainer. An exception is only logged, so that the run still gets its verdict."""
+    try:
+        yield from explainer(record)
+    except Exception as error:
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        location = f"{frame.filename}:{frame.lineno}"
+        print(f"maelstrom: internal error at {location}: {error!r}", file=sys.stderr)

@@ -14,6 +14,7 @@ as a truncated string.
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -28,6 +29,7 @@ BODY_MEMORY_BUDGET = 20_000_000  # characters; once exceeded, bodies are truncat
 PROTOCOL_FIELDS = ("type", "msg_id", "in_reply_to")
 # Shared, because json.dumps would build a new encoder for every message.
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
+_ID_FIELD = re.compile(r', "(msg_id|in_reply_to)": \d+|"(msg_id|in_reply_to)": \d+(, )?')
 
 
 def show_json(value: Any) -> str:
@@ -49,6 +51,11 @@ def format_body(body: Body) -> str:
     return " ".join(parts)
 
 
+def mask_numbers(text: str) -> str:
+    """Replaces every number with 0, to compare texts that may differ only in their numbers."""
+    return re.sub(r"\d+", "0", text)
+
+
 @dataclass(slots=True)
 class Envelope:
     """A message and its delivery metadata."""
@@ -64,6 +71,11 @@ class Envelope:
     in_reply_to: Any = None
     lost: str = ""  # the fault that dropped it, or "down" if the receiver was not running
     is_whole: bool = True  # stored explicitly, because a truncated body can still be valid JSON
+
+    @property
+    def payload(self) -> str:
+        """The body's text without msg_id and in_reply_to, which differ even between retries."""
+        return _ID_FIELD.sub("", self.body)
 
     @property
     def content(self) -> Body:

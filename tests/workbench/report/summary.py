@@ -8,13 +8,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from workbench.clock import milliseconds
-from workbench.explain import witness
-from workbench.explain.notes import isolated_nodes
+from workbench.explain.node_bugs import isolated_nodes
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
 from workbench.model.history import OUTCOMES, Op, Operation, clients, operations, outcome
 from workbench.model.record import Record
 from workbench.model.verdict import Results, get
+from workbench.report import witness
 from workbench.report.diagnostics import render, rendered
 from workbench.store import folder as store
 from workbench.workloads import workload_of

@@ -30,7 +30,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from workbench.clock import SECOND, Interrupted, interruptible, now
-from workbench.explain import reasons
+from workbench.explain import outcomes
 from workbench.model.finding import Finding
 from workbench.model.record import Record
 from workbench.model.verdict import get
@@ -125,7 +125,7 @@ class Search:
 
     def _never_ok(self) -> list[Finding]:
         is_begun = 0 < len(self._test.history) <= MAX_EVENTS_WATCHED
-        return reasons.never_ok_so_far(self._test) if is_begun else []
+        return outcomes.never_ok_so_far(self._test) if is_begun else []
 
     def _tell(self, text: str) -> None:
         self._console.print(f"\n{text}\nThe test goes on. Ctrl-C ends it.\n")

@@ -12,18 +12,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 from workbench.clock import SECOND, Stop, core_wait
-from workbench.explain import witness
-from workbench.explain.failures import failures_in_logs
+from workbench.explain.node_bugs import errors_in_logs
 from workbench.model.history import clients
 from workbench.model.journal import Journal
 from workbench.model.options import Options, to_argv
 from workbench.model.protocol import Message
 from workbench.model.record import Record
 from workbench.model.schedule import ScheduledOp
+from workbench.report import witness
 from workbench.report.diagnostics import render
 from workbench.report.summary import describe_failure, results_map
-from workbench.report.trace import listing
-from workbench.report.trace.lines import Line
+from workbench.report.trace import Line, build_trace
 from workbench.run.runner import run_test
 from workbench.search.failure import Failure, failure_of
 from workbench.search.trials import MIN_SECONDS, rounded
@@ -93,12 +92,12 @@ def attempt(options: Options, folder: Path) -> SmallRun | None:
 def _small_run(record: Record, failure: Failure) -> SmallRun:
     end = (witness.end(record) - record.metadata.start) / SECOND
     steps = [step for step in record.steps if step.time <= end]
-    errors = failures_in_logs(record.folder, record.metadata.abort)
+    errors = errors_in_logs(record.folder, record.metadata.abort)
     return SmallRun(
         record.options,
         record.folder,
         failure,
-        listing(record),
+        build_trace(record),
         why="\n".join([describe_failure(record), *(render(error, record) for error in errors)]),
         until_failure=until_failure(record),
         steps=steps,

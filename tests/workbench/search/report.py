@@ -7,8 +7,7 @@ from pathlib import Path
 
 from workbench.model.options import launcher, to_argv
 from workbench.model.record import Record
-from workbench.report import html
-from workbench.report import trace as listing
+from workbench.report import html, trace
 from workbench.search.attempt import REPEATS, SmallRun
 from workbench.search.failure import failure_of
 from workbench.store import folder as store
@@ -25,10 +24,14 @@ def of_given_run(record: Record) -> list[str]:
     if record.valid is not False or len(record.messages) > MAX_MESSAGES:
         return []
     if failure_of(record):
-        return listing.abridged(listing.listing(record))
-    lines = [] if record.metadata.early_end else listing.abridged(listing.failed_operation(record))
+        return trace.format_trace(trace.build_trace(record))
+    lines = (
+        []
+        if record.metadata.early_end
+        else trace.format_trace(trace.failed_operation_trace(record))
+    )
     heading = "An operation that was not ok, with all messages meanwhile:"
-    return [heading, "", *lines] if 0 < len(lines) <= listing.MAX_LINES else []
+    return [heading, "", *lines] if 0 < len(lines) <= trace.MAX_LINES else []
 
 
 def of_small_run(run: SmallRun, folder: Path) -> str:
@@ -48,4 +51,4 @@ def of_small_run(run: SmallRun, folder: Path) -> str:
         advice = f"This repeated it in {run.repeated} of {REPEATS} runs:\n{command}"
     else:
         advice = f"This is rare: the same test then passed {REPEATS} times."
-    return "\n".join(["", run.why, "", *listing.abridged(run.lines), "", advice, ""])
+    return "\n".join(["", run.why, "", *trace.format_trace(run.lines), "", advice, ""])

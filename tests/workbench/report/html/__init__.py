@@ -13,12 +13,13 @@ from pathlib import Path
 from urllib.parse import quote
 
 from workbench.clock import SECOND
-from workbench.explain import explain, witness
+from workbench.explain import explain
 from workbench.model.finding import Finding
 from workbench.model.history import shorten
 from workbench.model.options import launcher
 from workbench.model.record import Record
 from workbench.model.verdict import VERDICT_WORDS, get
+from workbench.report import witness
 from workbench.report.diagnostics import headline, render
 from workbench.report.drawing import tag
 from workbench.report.html import charts
@@ -53,10 +54,10 @@ STYLE = (Path(__file__).parent / "page.css").read_text("utf-8")
 def write(folder: Path, start: float | None = None, end: float | None = None) -> Path:
     """Reads a run, and writes its page, or that of its part between two times in seconds."""
     record = read_run(folder)
-    return draw(record, explain(record), start, end)
+    return write_record(record, explain(record), start, end)
 
 
-def draw(
+def write_record(
     record: Record,
     findings: Sequence[Finding],
     start: float | None = None,

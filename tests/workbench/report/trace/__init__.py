@@ -30,11 +30,12 @@ from workbench.report.trace.weights import heaviest
 from workbench.report.trace.wording import seconds
 from workbench.workloads import workload_of
 
+__all__ = ["Line"]
 MARK = "▶"
 MAX_LINES = 30  # that are printed of a run
 
 
-def listing(record: Record) -> list[Line]:
+def build_trace(record: Record) -> list[Line]:
     """Returns the lines that tell a run. A message to several nodes has one line."""
 
     def appearance(line: Line) -> tuple[object, ...]:
@@ -52,7 +53,7 @@ def listing(record: Record) -> list[Line]:
     return lines
 
 
-def abridged(lines: Sequence[Line]) -> list[str]:
+def format_trace(lines: Sequence[Line]) -> list[str]:
     """Returns the text of a listing. Of a long one the lightest lines are left out."""
     kept, last, texts = {*range(len(lines))}, "", list[str]()
     if len(lines) > MAX_LINES:
@@ -74,7 +75,7 @@ def abridged(lines: Sequence[Line]) -> list[str]:
     return texts
 
 
-def failed_operation(record: Record) -> list[Line]:
+def failed_operation_trace(record: Record) -> list[Line]:
     """Returns the lines of an operation that was not ok, and of all messages meanwhile.
 
     Kinds of operations that were never ok come first. It takes the first short one, else the
@@ -93,4 +94,4 @@ def failed_operation(record: Record) -> list[Line]:
     stretches = [stretch for stretch in stretches if stretch]
     short_ones = (stretch for stretch in stretches if len(stretch) <= MAX_LINES)
     messages = next(short_ones, min(stretches, key=len, default=()))
-    return listing(replace(record, journal=Journal(messages)))
+    return build_trace(replace(record, journal=Journal(messages)))

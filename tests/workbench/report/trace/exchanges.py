@@ -9,9 +9,9 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from workbench.explain import witness
 from workbench.model.journal import Envelope
 from workbench.model.record import Record
+from workbench.report import witness
 from workbench.report.trace.wording import seconds, words
 
 CHANGES_DATA = re.compile(r'"type": "(?!read|txn|poll)|\["(w|append)"')  # in a request

@@ -9,10 +9,10 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from workbench.explain import witness
 from workbench.model.history import node_faults
 from workbench.model.journal import Envelope
 from workbench.model.record import Record
+from workbench.report import witness
 from workbench.report.trace.exchanges import (
     CHANGES_DATA,
     OLD_VALUE_REMARK,

@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Sequence, Set
 from itertools import pairwise
 
-from workbench.explain import witness
 from workbench.model import edn
 from workbench.model.record import Record
+from workbench.report import witness
 from workbench.report.trace.exchanges import CHANGES_DATA, Exchange
 from workbench.report.trace.wording import values_in
 

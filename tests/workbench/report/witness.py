@@ -1,4 +1,4 @@
-"""The first reason for a verdict, and the operations, messages and time that it refers to."""
+"""The witness of a failed run: its first anomaly, and the operations and messages that prove it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from workbench.model.record import Record
 
 
 def first_reason(record: Record) -> Finding | None:
-    """Returns what stopped the run, or else the checker's first reason with operations, if any."""
+    """Returns what stopped the run, or else the checker's first reason.
+
+    Reasons that cite operations take precedence over those that do not.
+    """
     reasons = [
         finding for finding in record.metadata.checker_findings if finding.severity == "reason"
     ]
@@ -20,34 +23,36 @@ def first_reason(record: Record) -> Finding | None:
 
 
 def indices(record: Record) -> Sequence[int]:
-    """Returns the indices of the events in the history that the reason names."""
+    """Returns the indices of the history events that the first reason cites."""
     reason = first_reason(record)
     return reason.operations if reason else ()
 
 
 def operations(record: Record) -> list[Pair]:
-    """Returns the ended operations that the reason names, in the order in which they began."""
+    """Returns the completed operations that the first reason cites, in order of invocation."""
     pairs = filter(None, map(record.operations.get, indices(record)))
     return sorted(pairs, key=lambda pair: pair.invocation.index)
 
 
 def message_ids(record: Record) -> set[int]:
-    """Returns the messages that the reason names, and those of its operations."""
+    """Returns the messages that the first reason cites, directly or through its operations."""
     reason = first_reason(record)
-    ids = {*reason.messages} if reason else set()
+    ids = set(reason.messages if reason else ())
     for completion, invocation in operations(record):
         client = record.client_of(completion)
-        for message in record.messages:
-            is_meanwhile = invocation.time <= message.sent_at <= completion.time
-            if is_meanwhile and client in (message.src, message.dest):
-                ids.add(message.id)
+        ids.update(
+            message.id
+            for message in record.messages
+            if client in (message.src, message.dest)
+            and invocation.time <= message.sent_at <= completion.time
+        )
     return ids
 
 
 def end(record: Record) -> float:
-    """Returns the time in ns at which the failure has shown itself; infinite if that is not known.
+    """Returns the time in ns by which the failure is evident, or infinity if that is unknown.
 
-    A reason with one operation may be about something that is missing until the end.
+    It is unknown if the reason cites a single operation, whose effect may be missing until the end.
     """
     reason = first_reason(record)
     if reason and reason.messages and reason.time is not None:

@@ -1,0 +1,175 @@
+"""Finds bugs in the nodes from their logs and from the messages that they exchange."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from workbench.checkers import raft
+from workbench.clock import SECOND
+from workbench.explain.timeouts import about_messages
+from workbench.model.finding import Finding, Severity, merged
+from workbench.model.history import shorten
+from workbench.model.journal import mask_numbers
+from workbench.model.protocol import SERVICE_TYPES, Body
+from workbench.model.record import Call, Record
+from workbench.model.verdict import get
+from workbench.store import node_log, tracebacks
+from workbench.workloads import workload_of
+
+MAX_LOGGED_ERRORS = 3
+NOT_SUPPORTED = 10  # Maelstrom's error code
+# How Maelstrom's services word error 22. Only this text reveals the stored value.
+CAS_ERROR_TEXT = re.compile("current value (.*) is not (.*)")
+# A storm is one message that is repeated on one link at more than both of these rates.
+STORM_PER_SECOND = 100
+STORM_PER_OPERATION = 10
+FLOOD_PER_SECOND = 5_000  # total traffic at which real processes may fall behind
+
+
+def raft_violations(record: Record) -> Iterator[Finding]:
+    """Yields the findings of the Raft checker, unless --strict made them the verdict's reason."""
+    violation = record.metadata.violation
+    for finding in raft.check(record, workload_of(record.options).is_linearizable):
+        if not (violation and violation.code == finding.code):
+            yield _promoted(record, finding)
+
+
+def protocol_warnings(record: Record) -> list[Finding]:
+    """Returns the findings that were recorded while the test ran."""
+    return [_promoted(record, finding) for finding in record.metadata.live_findings]
+
+
+def _promoted(record: Record, finding: Finding) -> Finding:
+    """Turns a warning into a cause if the run is invalid."""
+    is_warning = finding.severity == "warning"
+    return replace(finding, severity=record.cause_or("warning")) if is_warning else finding
+
+
+def logged_errors(record: Record) -> Iterator[Finding]:
+    """Yields the errors that nodes logged. In an invalid run they are causes."""
+    for finding in errors_in_logs(record.folder, record.metadata.abort):
+        yield replace(finding, severity=record.cause_or("note"))
+
+
+def errors_in_logs(folder: Path, abort: Finding | None = None) -> Iterator[Finding]:
+    """Yields the errors in a run's node logs, except the one that `abort` already reports.
+
+    Errors at the same location that differ only in their numbers are counted as one.
+    """
+    groups: dict[tuple[str, str], tuple[str, Counter[str]]] = {}  # first error, counts by node
+    for log in sorted((folder / "node-logs").iterdir()):
+        lines = (
+            text for _, text in node_log.read(log) if not text.startswith(node_log.MARK_PREFIX)
+        )
+        for failure in tracebacks.failures(lines):
+            key = mask_numbers(failure.error), failure.place
+            _, counts = groups.setdefault(key, (failure.error, Counter()))
+            counts[log.stem] += 1
+    for (_, location), (error, counts) in list(groups.items())[:MAX_LOGGED_ERRORS]:
+        details = {"error": shorten(error), "location": location}
+        if not (abort and all(abort.details.get(name, "") == details[name] for name in details)):
+            yield Finding("node-error", "note", list(counts), count=counts.total(), details=details)
+
+
+def unsupported_service_requests(record: Record) -> list[Finding]:
+    """Reports requests whose type the receiving service does not support."""
+    return merged(
+        _unsupported_request(Call(request), "cause", "service").with_details(
+            supported=list(SERVICE_TYPES[request.dest])
+        )
+        for request in record.messages
+        if request.dest in SERVICE_TYPES and request.type not in SERVICE_TYPES[request.dest]
+    )
+
+
+def unsupported_peer_requests(record: Record) -> list[Finding]:
+    """Reports requests between nodes that were rejected with error 10, not-supported."""
+    return merged(
+        _unsupported_request(call, "note", "node")
+        for call in record.calls.values()
+        if record.is_node(call.request.src)
+        and record.is_node(call.request.dest)
+        and _error_of(call).get("code") == NOT_SUPPORTED
+    )
+
+
+def _unsupported_request(call: Call, severity: Severity, case: str) -> Finding:
+    request = call.request
+    finding = about_messages("unsupported-request", request.src, request, call.reply)
+    details = {"case": case, "receiver": request.dest, "type": request.type}
+    return replace(finding, severity=severity, details=details)
+
+
+def _error_of(call: Call) -> Body:
+    """Returns the body of a call's reply if that is an error, else {}."""
+    return call.reply.content if call.reply and call.reply.type == "error" else {}
+
+
+def cas_type_mismatches(record: Record) -> list[Finding]:
+    """Reports a cas that fails because it compares a string with a number, such as "3" with 3."""
+    findings = []
+    for call in record.calls.values():
+        request = call.request
+        if request.dest not in SERVICE_TYPES:
+            continue
+        if match := CAS_ERROR_TEXT.fullmatch(str(_error_of(call).get("text"))):
+            actual, expected = match.groups()
+            digits = actual.strip('"')
+            if actual != expected and digits == expected.strip('"') and digits.isdecimal():
+                finding = about_messages("cas-type-mismatch", request.src, request, call.reply)
+                findings.append(
+                    finding.with_details(service=request.dest, expected=expected, actual=actual)
+                )
+    return merged(findings)
+
+
+def isolated_nodes(record: Record) -> Iterator[Finding]:
+    """Reports nodes that must share state, but communicate neither directly nor via a service."""
+    nodes = record.options.node_ids
+    must_share_state = len(nodes) > 1 and workload_of(record.options).is_stateful
+    if not (must_share_state and record.history and record.is_whole) or record.metadata.early_end:
+        return
+    links = {
+        (message.src, message.dest)
+        for message in record.between_servers
+        if message.src != message.dest
+    }
+    has_direct_link = any(SERVICE_TYPES.keys().isdisjoint(link) for link in links)
+    users_by_service = Counter(dest for _, dest in links if dest in SERVICE_TYPES)
+    shares_service = any(users > 1 for users in users_by_service.values())
+    if not (has_direct_link or shares_service):
+        yield Finding("isolated-nodes", record.cause_or("note"), nodes)
+
+
+def message_storm(record: Record) -> Iterator[Finding]:
+    """Reports nodes that repeat one message endlessly, or send so much that requests time out."""
+    operations = get(record.results, "stats", "count") or 0
+    per_op = get(record.results, "net", "servers", "msgs-per-op") or 0
+    if per_op <= STORM_PER_OPERATION:
+        return
+    gap_start, _ = record.gap
+    messages = [message for message in record.between_servers if message.sent_at <= gap_start]
+    if not messages:
+        return
+    # Replies to different requests are different messages, even if their payloads are equal.
+    counts = Counter(
+        (message.src, message.dest, message.payload, str(message.in_reply_to))
+        for message in messages
+    )
+    (src, dest, payload, _), repeats = counts.most_common(1)[0]
+    duration = (messages[-1].sent_at - messages[0].sent_at) / SECOND
+    is_storm = repeats > max(STORM_PER_SECOND * duration, STORM_PER_OPERATION * operations)
+
+    per_second = per_op * operations * SECOND / max(record.metadata.end, SECOND)
+    # Load cannot cause a timeout in virtual time.
+    has_real_timeouts = record.metadata.unanswered and not record.options.simulate
+    is_flood = per_second > FLOOD_PER_SECOND and has_real_timeouts
+    if is_storm or is_flood:
+        excerpt = shorten(payload)
+        details = {"per_op": per_op, "times": repeats, "output": excerpt}
+        severity = record.cause_or("note") if is_flood else "note"
+        yield Finding("message-storm", severity, [src, dest], details=details)

@@ -1,0 +1,194 @@
+"""Explains the outcome of a run: its verdict, its failed operations, and its performance."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+from workbench.clock import SECOND
+from workbench.model.edn import Keyword
+from workbench.model.finding import Finding
+from workbench.model.history import Op, clients
+from workbench.model.journal import show_json
+from workbench.model.protocol import ERRORS, INDETERMINATE_PREFIX, MALFORMED, NET_TIMEOUT
+from workbench.model.record import Record
+from workbench.model.verdict import Results, get, invalid_parts
+from workbench.workloads import client_timeout, expected_reply, workload_of
+
+TIMEOUT_ERRORS = (NET_TIMEOUT, f"{INDETERMINATE_PREFIX}Client read timeout")
+# Errors that a healthy store returns because of its contents, such as key-does-not-exist.
+DATA_ERRORS = {Keyword(ERRORS[code][0]) for code in (20, 21, 22)}
+MAX_REASONS = 4  # results.edn has the rest
+MIN_FAILURES_TO_ALERT = 3
+WARM_UP = 5 * SECOND  # a correct cluster may fail requests until it has elected a leader
+MAX_FAILURE_FRACTION = 0.1
+MIN_RATE_FRACTION = 0.8  # of --rate
+# The goals of Fly.io's broadcast challenges, for 25 nodes and 100 ms of latency. They are exclusive
+# upper bounds on the messages between servers per operation, and on the stable latencies in ms.
+CHALLENGE_GOALS = {
+    "3d": {"per_op": 30, "median": 400, "maximum": 600},
+    "3e": {"per_op": 20, "median": 1000, "maximum": 2000},
+}
+
+
+def verdict_reasons(record: Record) -> Iterator[Finding]:
+    """Yields what stopped the run, if anything, and then the checker's findings."""
+    metadata = record.metadata
+    for finding in filter(None, [metadata.violation, metadata.abort, metadata.interruption]):
+        yield replace(finding, severity="reason")
+        if finding.severity == "warning":
+            yield Finding("strict-mode", "note")
+    findings = [finding for finding in metadata.checker_findings if finding != metadata.violation]
+    if metadata.violation or metadata.abort:
+        # The early stop already explains complaints about an incomplete history.
+        findings = [finding for finding in findings if finding.operations]
+    if get(record.results, "stats", "valid?") is False:  # `never_ok` reports this
+        findings = [finding for finding in findings if finding.code != "no-ok-operations"]
+    findings.sort(key=lambda finding: (finding.severity != "reason", not finding.operations))
+    yield from findings[:MAX_REASONS]
+    if len(findings) > MAX_REASONS:
+        yield Finding("more-findings", "note")
+
+
+def from_results(results: Results) -> list[Finding]:
+    """Returns the findings saved in results.edn or, for Maelstrom's results, the invalid parts."""
+    forms = get(results, "findings") or ()
+    findings = [Finding.from_edn(form) for form in forms if get(form, "code")]
+    return findings or list(invalid_parts(results))
+
+
+# Failed operations
+
+
+def never_ok(record: Record) -> Iterator[Finding]:
+    """Reports each kind of operation that never succeeded, and a missed --availability."""
+    is_exempt_trial = record.options.is_trial and get(record.results, "stats", "valid?") is True
+    if record.metadata.early_end or is_exempt_trial:
+        return
+    events = clients(record.history)
+    kinds = {op.f for op in events}
+    ok_kinds = {op.f for op in events if op.type == "ok"}
+    if not ok_kinds and len(kinds) != 1:
+        yield _never_ok_finding(record, events, kind="")
+        return
+    for kind in sorted(kinds - ok_kinds - workload_of(record.options).may_all_fail):
+        yield _never_ok_finding(record, [op for op in events if op.f == kind], kind)
+    if ok_kinds and record.results and get(record.results, "availability", "valid?") is not True:
+        fraction = get(record.results, "availability", "ok-fraction") or 0
+        details = {"ok_fraction": fraction, **_failure_details(record, events)}
+        yield Finding("low-availability", details=details)
+
+
+def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Finding:
+    """Builds the finding for one kind of operation, or for all of them if `kind` is empty."""
+    calls = (record.last_call_of(op) for op in events if op.type in ("fail", "info"))
+    request = next((call.request for call in calls if call and call.request.content), None)
+    details = {
+        "type": kind,
+        "is_running": not record.metadata.end,
+        "request": request and request.excerpt,
+        "expected": request and expected_reply(request.content, record.options.workload),
+        **_failure_details(record, events),
+    }
+    return Finding("never-ok", operations=[op.index for op in events[:2]], details=details)
+
+
+def never_ok_so_far(record: Record) -> list[Finding]:
+    """Like `never_ok`, for a test that is still running.
+
+    During the warm-up or under faults a correct node may fail requests, so only malformed replies
+    count then.
+    """
+    events = clients(record.history)
+    ok_kinds = {op.f for op in events if op.type == "ok"} | workload_of(record.options).may_all_fail
+    failures = [op for op in events if _is_failure(op) and op.f not in ok_kinds]
+    if record.options.nemesis or record.history[-1].time < record.metadata.start + WARM_UP:
+        failures = [op for op in failures if op.error == MALFORMED]
+    count = max(Counter(op.f for op in failures).values(), default=0)
+    return list(never_ok(record)) if count >= MIN_FAILURES_TO_ALERT else []
+
+
+def many_failures(record: Record) -> Iterator[Finding]:
+    """Reports a high rate of timeouts and errors, even though the checkers tolerate it."""
+    if record.metadata.early_end or record.options.is_trial:
+        return
+    if not all(get(record.results, part, "valid?") for part in ("stats", "availability")):
+        return  # `never_ok` reports this
+    completions = [op for op in clients(record.history) if op.type != "invoke"]
+    failures = [op for op in completions if _is_failure(op)]
+    if len(failures) > MAX_FAILURE_FRACTION * len(completions):
+        details = {"failures": len(failures), "total": len(completions)}
+        yield Finding("many-failures", "note", details=details | _failure_details(record, failures))
+
+
+def _is_failure(op: Op) -> bool:
+    """Whether an event is an unsuccessful completion, other than one of the DATA_ERRORS."""
+    is_data_error = isinstance(op.error, list) and DATA_ERRORS.intersection(op.error[:1])
+    return op.type in ("fail", "info") and not is_data_error
+
+
+def _failure_details(record: Record, events: Sequence[Op]) -> dict[str, Any]:
+    """Counts the ways in which operations failed.
+
+    "outcomes" has a row [count, kind, code, text] for each, most common first. The kind is
+    "timeout", "malformed" or "error". An error has its code and its first text, both as JSON.
+    """
+    counts: Counter[tuple[str, str]] = Counter()
+    texts: dict[tuple[str, str], str] = {}
+    for op in events:
+        if op.type not in ("fail", "info"):
+            continue
+        call = record.last_call_of(op)
+        if op.error in TIMEOUT_ERRORS:
+            outcome = "timeout", ""
+        elif call and call.reply and call.reply.type == "error":
+            error = call.reply.content
+            outcome = "error", show_json(error.get("code"))
+            texts.setdefault(outcome, show_json(error["text"]) if "text" in error else "")
+        else:
+            outcome = "malformed", ""
+        counts[outcome] += 1
+    rows = [[count, *outcome, texts.get(outcome, "")] for outcome, count in counts.most_common()]
+    return {"outcomes": rows, "timeout": client_timeout(record.options)}
+
+
+# Performance
+
+
+def challenge_goals(record: Record) -> Iterator[Finding]:
+    """Reports whether a valid broadcast run meets the goals of Fly.io's challenges."""
+    options = record.options
+    latencies = get(record.results, "workload", "stable-latencies")
+    is_challenge = (options.workload, options.node_count, options.latency) == ("broadcast", 25, 100)
+    if not (is_challenge and latencies and record.valid):
+        return
+    per_op = get(record.results, "net", "servers", "msgs-per-op")
+    measured = {"per_op": per_op, "median": latencies[0.5], "maximum": latencies[1]}
+    for challenge, limits in CHALLENGE_GOALS.items():
+        misses = {
+            name: [measured[name], limit]
+            for name, limit in limits.items()
+            if measured[name] >= limit
+        }
+        details = {"challenge": challenge, "case": "missed" if misses else "met", **misses}
+        yield Finding("challenge-goals", "note", details=details)
+
+
+def missed_rate(record: Record) -> Iterator[Finding]:
+    """Reports that the clients could not sustain --rate, or that it is 0."""
+    options = record.options
+    if record.metadata.early_end:
+        return
+    if not (options.rate or record.history):
+        yield Finding("zero-rate", "note")
+    events = clients(record.history)
+    invocations = sum(op.type == "invoke" for op in events)
+    # The last operation may be due so close to the time limit that it never starts.
+    minimum = MIN_RATE_FRACTION * options.rate * options.time_limit - 1
+    if invocations < minimum and not options.operations:
+        timeouts = sum(op.error in TIMEOUT_ERRORS for op in events)
+        reached = invocations / options.time_limit
+        details = {"rate": options.rate, "reached": reached, "timeouts": timeouts or None}
+        yield Finding("missed-rate", "note", details=details)

@@ -1,0 +1,197 @@
+"""Explains why requests timed out, as far as the record proves it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from workbench.clock import MILLISECOND
+from workbench.model.finding import Code, Finding, merged
+from workbench.model.history import clients, node_faults
+from workbench.model.journal import Envelope, show_json
+from workbench.model.protocol import spelling
+from workbench.model.record import Call, Record, RequestTimeout
+
+PIPE_LAG = 300 * MILLISECOND  # how late the workbench may notice that a process has read stdin
+
+
+def about_messages(
+    code: Code, node: str, first: Envelope, *others: Envelope | None, **details: Any
+) -> Finding:
+    """Returns a cause that blames `node`, with these messages as evidence."""
+    ids = [message.id for message in (first, *others) if message]
+    return Finding(code, "cause", [node], messages=ids, time=first.sent_at, details=details)
+
+
+def message_before_init(record: Record) -> Iterator[Finding]:
+    """Reports a message that reached a node before its init, if the node never replied to init."""
+    early_end = record.metadata.early_end
+    if not (early_end and early_end.nodes):
+        return
+    node = early_end.nodes[0]
+    inbox = [message for message in record.messages if message.dest == node]
+    inits = (message for message in inbox if message.type == "init")
+    init = next((message for message in inits if record.is_client(message.src)), None)
+    if not init or record.calls[init.id].reply:
+        return
+    for message in inbox:
+        if _arrival(message) < _arrival(init):
+            yield about_messages("message-before-init", node, message, sender=message.src)
+            return
+
+
+def unanswered_requests(record: Record) -> list[Finding]:
+    """Reports, for each timeout that affected the verdict, the first cause that can be proven."""
+    checks = _misaddressed_reply, _stuck_stdout, _unread_stdin, _unavailable_node, _stalled_handler
+    findings = []
+    for timeout, request in _critical_timeouts(record):
+        for check in checks:
+            if finding := check(record, timeout, request):
+                findings.append(finding)
+                break
+    return merged(findings)
+
+
+def _critical_timeouts(record: Record) -> Iterator[tuple[RequestTimeout, Envelope]]:
+    """Yields the timeouts that are worth explaining, each with its request.
+
+    If the run stopped early, that is all of them. Otherwise it is the timeouts of final reads, and
+    of kinds of operations that never succeeded.
+    """
+    timeouts = {call.request.id: (timeout, call.request) for timeout, call in record.unanswered}
+    if record.metadata.early_end:
+        yield from timeouts.values()
+        return
+    events = clients(record.history)
+    ok_kinds = {op.f for op in events if op.type == "ok"}
+    for op in events:
+        if op.type in ("fail", "info") and (op.f not in ok_kinds or op.extra("final?")):
+            call = record.last_call_of(op)
+            if call and call.request.id in timeouts:
+                yield timeouts[call.request.id]
+
+
+def _misaddressed_reply(
+    record: Record, timeout: RequestTimeout, request: Envelope
+) -> Finding | None:
+    """Detects a reply whose in_reply_to is missing or wrong, or that the node sent to itself."""
+    node = request.dest
+    for message in record.sent_by(node, request.sent_at, timeout.time):
+        reply_to = message.in_reply_to
+        report = partial(about_messages, "misaddressed-reply", node, message, client=request.src)
+        is_known_id = type(reply_to) is int and 0 < reply_to <= request.msg_id
+        if message.dest == request.src and not is_known_id:
+            return report(
+                case="wrong-id" if "in_reply_to" in message.content else "no-id",
+                actual=show_json(reply_to),
+                expected=request.msg_id,
+                spelling=spelling("in_reply_to", message.content),
+            )
+        fits_request = reply_to == request.msg_id and message.type == f"{request.type}_ok"
+        # The node may be replying to an identical request that it sent to itself.
+        if message.dest == node and fits_request and message.id not in record.request_by_reply:
+            return report(case="to-itself")
+    return None
+
+
+def _stuck_stdout(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
+    """Detects a reply without a newline, a closed stdout, or a node that has printed nothing."""
+    node = request.dest
+    pipes = timeout.pipes[node]
+    report = partial(about_messages, "stdout-stuck", node, request)
+    if pipes.partial_bytes:
+        return report(case="no-newline", size=pipes.partial_bytes, output=pipes.partial_line)
+    if pipes.is_closed:
+        return report(case="closed")
+    has_printed = record.sent_by(node, request.sent_at, timeout.time) or any(
+        finding.code == "wrong-source" for finding in record.metadata.live_findings
+    )
+    if request.type == "init" and pipes.unread_since is None and not has_printed:
+        return report(case="silent")
+    return None
+
+
+def _unread_stdin(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
+    """Detects a node that has not read stdin since the request arrived, and whom it waits for.
+
+    The finding's "chain" has a map for each blocked node: the time of its last read, the request
+    that it sent at that time, if any, and whether that request was answered.
+    """
+    arrival = request.received_at[0] if request.received_at else timeout.time
+    chain: dict[str, dict[str, Any]] = {}
+    node = request.dest
+    while node in timeout.pipes and node not in chain:
+        since = timeout.pipes[node].unread_since
+        if since is None or since > arrival + PIPE_LAG:
+            break
+        if _first_stop(record, node, arrival, timeout.time):
+            break
+        chain[node] = {"node": node, "since": since}
+        call = _last_call(record, node, 0, timeout.time)
+        if not call or abs(call.request.sent_at - since) > PIPE_LAG:
+            break
+        peer, is_answered = call.request.dest, call.is_answered(timeout.time)
+        chain[node] |= {"peer": peer, "request": call.request.excerpt, "answered": is_answered}
+        if is_answered:
+            break
+        node = peer
+    if not chain:
+        return None
+    links = list(chain.values())
+    case = "starting" if request.type == "init" else "waiting" if "peer" in links[0] else None
+    return about_messages("stdin-unread", request.dest, request, case=case, chain=links)
+
+
+def _unavailable_node(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
+    """Detects a request that did not arrive in time, or whose node was killed or paused."""
+    if record.metadata.early_end:  # a fault does not explain why the run stopped
+        return None
+    report = partial(about_messages, "node-unavailable", request.dest, request)
+    if request.lost:
+        return report(case="down")
+    if _arrival(request) > timeout.time:
+        return report(case="undelivered")
+    if stop := _first_stop(record, request.dest, request.received_at[0], timeout.time):
+        time, fault = stop
+        return report(case=fault, stopped_at=time)
+    return None
+
+
+def _stalled_handler(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
+    """Detects a node that made an RPC, received the reply, and has sent nothing since."""
+    node = request.dest
+    deadline = timeout.time - PIPE_LAG
+    if _arrival(request) > deadline or _first_stop(record, node, request.sent_at, timeout.time):
+        return None
+    call = _last_call(record, node, request.sent_at, timeout.time)
+    if not (call and call.reply and call.is_answered(deadline)):
+        return None
+    finding = about_messages("stalled-handler", node, request, call.request, call.reply)
+    return finding.with_details(
+        type=request.type, peer=call.reply.src, received_at=call.reply.received_at[0]
+    )
+
+
+def _arrival(message: Envelope) -> float:
+    """Returns when a message was first delivered, or infinity if it never was."""
+    return message.received_at[0] if message.received_at else math.inf
+
+
+def _last_call(record: Record, node: str, start: int, end: int) -> Call | None:
+    """Returns the call for a node's last message in a time range, if that message is a request."""
+    messages = record.sent_by(node, start, end)
+    return record.calls.get(messages[-1].id) if messages else None
+
+
+def _first_stop(record: Record, node: str, start: int, end: int) -> tuple[int, str] | None:
+    """Returns the time and kind of the first kill or pause in effect between `start` and `end`."""
+    stop = None
+    for time, name, change in node_faults(record.history):
+        if name == node and time <= end:
+            if change in ("killed", "paused"):
+                stop = stop or (time, change)
+            elif time < start:
+                stop = None
+    return stop
