@@ -28,17 +28,13 @@ from typing import NamedTuple
 from workbench.cli import command_line
 from workbench.cli.arguments import CRASH_STATUS, Parser, count, number
 from workbench.clock import Interrupted, interruptible, seeded_rng
-from workbench.explain.node_bugs import errors_in_logs
 from workbench.model.history import clients, outcome
 from workbench.model.options import Options
 from workbench.model.record import Record
 from workbench.report.console import RED, Console
-from workbench.report.diagnostics import render
-from workbench.report.summary import describe_failure
 from workbench.run.runner import run_test
 from workbench.search import workers
-from workbench.search.failure import failure_of
-from workbench.search.workers import Background
+from workbench.search.trial import describe, strict_failure_of
 
 # Templates for the command line: a|b picks one alternative, and a? is included half of the time.
 PROFILES = {
@@ -130,22 +126,14 @@ def simulate(options: Options) -> Outcome:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         run = Record(options, folder)
-        verdict = run_test(run)
-        complaints = [*errors_in_logs(folder)]
+        run_test(run)
+        failure = strict_failure_of(run)
+        kind, description = (failure.kind, describe(run)) if failure else ("", "")
         logs = "".join(log.read_text(errors="replace") for log in folder.glob("node-logs/*"))
     coverage = {name: logs.count(line) for name, line in COVERAGE.items()}
-    types = [op.type for op in clients(run.history)]
-    kind = why = ""
-    if failure := failure_of(run):
-        kind, why = failure.kind, describe_failure(run)
-    elif run.metadata.abort:
-        kind, why = "aborted", render(run.metadata.abort, run)
-    elif verdict.valid is None and "ok" in types:
-        kind, why = "unknown verdict", describe_failure(run)
-    elif complaints:
-        kind, why = "traceback", render(complaints[0], run)
+    invoked = sum(op.type == "invoke" for op in clients(run.history))
     served = sum(outcome(op) in ("ok", "rejected") for op in clients(run.history))
-    return Outcome(options.seed, types.count("invoke"), served, kind, why, coverage)
+    return Outcome(options.seed, invoked, served, kind, description, coverage)
 
 
 def run_seed(binary: str, seed: int) -> Outcome:
@@ -153,7 +141,7 @@ def run_seed(binary: str, seed: int) -> Outcome:
     try:
         return simulate(command_line.parse(arguments(seed, binary)))
     except Exception:
-        return Outcome(seed, kind="bug in the workbench", description=traceback.format_exc())
+        return Outcome(seed, kind="workbench-bug", description=traceback.format_exc())
 
 
 def run_in_subprocess(binary: str, seed: int) -> Outcome:
@@ -215,7 +203,7 @@ def main(argv: list[str]) -> int:
     start = shown = time.monotonic()
 
     def work(pipe: Connection) -> None:
-        with dask_executor(args.dask) if args.dask else workers.start(args.workers) as executor:
+        with dask_executor(args.dask) if args.dask else workers.pool(args.workers) as executor:
             run = run_in_subprocess if args.dask else run_seed
             seeds = range(args.first, args.first + args.seeds)
             for result in executor.map(partial(run, args.bin), seeds):
@@ -227,7 +215,7 @@ def main(argv: list[str]) -> int:
         done = f"{operations:,} operations, {share:.1%} served"
         return f"{ran:,} of {args.seeds:,} seeds, {pace:,.0f} per minute, {done}"
 
-    background = Background(work)
+    background = workers.Background(work)
     try:
         with interruptible():
             while ran < args.seeds:
@@ -249,7 +237,7 @@ def main(argv: list[str]) -> int:
         exit_status = 130
     except EOFError:  # the workers have already printed the error
         exit_status = CRASH_STATUS
-    background.end()
+    background.stop()
     console.progress("")
     console.print(progress())
     for kind, seeds in failed.most_common():

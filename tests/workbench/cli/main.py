@@ -30,7 +30,7 @@ from workbench.report.drawing import file_text
 from workbench.report.summary import conclusion, results_map, safety_warnings
 from workbench.run.runner import run_test
 from workbench.search import Search
-from workbench.search.attempt import SmallRun
+from workbench.search.trial import Counterexample
 from workbench.store import folder as store
 from workbench.store.record import write_results, write_run
 
@@ -96,7 +96,7 @@ def has_page(record: Record) -> bool:
 
 
 def print_ending(
-    console: Console, record: Record, findings: Sequence[Finding], small_run: SmallRun | None
+    console: Console, record: Record, findings: Sequence[Finding], small_run: Counterexample | None
 ) -> int:
     """Prints where the results are, and the last line; returns the exit status."""
     is_valid = record.valid and not (small_run and record.options.strict)
@@ -119,7 +119,7 @@ def print_ending(
 
 
 def one_line_verdict(
-    record: Record, findings: Sequence[Finding], small_run: SmallRun | None
+    record: Record, findings: Sequence[Finding], small_run: Counterexample | None
 ) -> str:
     """Returns the verdict and the first reason for it, in one line."""
     word = VERDICT_WORDS[record.valid]
@@ -128,7 +128,7 @@ def one_line_verdict(
     elif record.valid and (warnings := safety_warnings(findings)):
         word += f", with {warnings}"
     problems = [render(finding, record) for finding in findings if finding.severity != "note"]
-    reasons = [small_run.why] if small_run else problems
+    reasons = [small_run.description] if small_run else problems
     if (record.valid and not small_run) or not reasons:
         return word
     return f"{word}: {shorten(' '.join(reasons[0].split()), MAX_QUIET_REASON_CHARS)}"

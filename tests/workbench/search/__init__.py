@@ -1,26 +1,22 @@
-"""The search for a small run that fails: before a test, beside it, and after it.
+"""Searches for a small counterexample before, during and after the user's test.
 
-Tiny tests are drawn until one fails, and then parts of it are left out, as long as it still fails.
-What counts as small is what a reader sees: the lines of the run's listing.
+The user's test is the *original test*. A *trial* is a short test derived from it, and a trial that
+fails is a *counterexample*. As in Hypothesis, the search generates random trials until one fails,
+and then shrinks it. The size of a counterexample is the length of its trace.
 
-A failure is a *guess* if it was found in other circumstances than those of the given test: nodes
-had less time to recover, or were simulated, both of which is faster. Each small test is repeated
-before it is shown. That proves a guess, and tells how often the test fails.
+    engine     the search loop, which runs in a background process
+    generate   generates random trials
+    shrink     the shrink passes
+    trial      runs one trial, and classifies its failure
+    workers    processes, resource limits, and isolation between trials
 
-    finder    the loop of the search: it runs tests, and repeats those that may be shown
-    goal      says which run is the better one, and which is good enough
-    explorer  chooses the next test to try
-    trials    draws new tests, and shrinks one that failed
-    attempt   runs one test
-    failure   says how a test failed
-    report    words what is shown
-    workers   the processes, and the room that the machine has for them
-    shared    notices tests that disturb each other
+This module connects the engine to the original test, and is the only one that prints.
 """
 
 from __future__ import annotations
 
 import asyncio
+import shlex
 import shutil
 import tempfile
 from contextlib import suppress
@@ -32,183 +28,221 @@ from pathlib import Path
 from workbench.clock import SECOND, Interrupted, interruptible, now
 from workbench.explain import outcomes
 from workbench.model.finding import Finding
+from workbench.model.options import launcher, to_argv
 from workbench.model.record import Record
 from workbench.model.verdict import get
-from workbench.report import html
+from workbench.report import html, trace
 from workbench.report.console import Console
 from workbench.report.diagnostics import render
-from workbench.search import report
-from workbench.search.attempt import SmallRun, until_failure
-from workbench.search.failure import Failure, failure_of
-from workbench.search.finder import POLL_SECONDS, serve
-from workbench.search.goal import SearchRequest
-from workbench.search.shared import in_arguments
-from workbench.search.workers import Background
+from workbench.search.engine import POLL_SECONDS, RERUNS, Request, Result, serve
+from workbench.search.trial import Counterexample, Failure, failure_of, truncated
+from workbench.search.workers import Background, shared_path_argument
 from workbench.store import folder as store
 
-MIN_TIME_LIMIT = 10.0  # seconds; a shorter test is over before a search beside it finds much
-MAX_HEAD_START = 3.0  # seconds for which a test waits for the search
-MAX_SMALL_TEST_SECONDS = 5.0  # beside another test
-HEALTHY_OK_SHARE = 0.9  # of the operations; with fewer, common faults matter more than rare ones
-MAX_EVENTS_WATCHED = 5_000  # to look at a longer history would disturb the test
-SHORT_RUN_LINES = 12  # a run with so few lines or messages needs no smaller one
+MIN_TEST_SECONDS = 10.0  # a shorter test would be over before a concurrent search found much
+MAX_HEAD_START_SECONDS = 3.0
+MAX_TRIAL_SECONDS = 5.0  # while the original test is running
+MAX_MONITORED_EVENTS = 5_000  # scanning a longer history would slow the test down
+MAX_TRACED_MESSAGES = 100_000
+SHORT_TRACE_LINES = 12  # a failure this short is not worth shrinking
+HEALTHY_OK_FRACTION = 0.9  # below this, the user has more urgent problems than rare bugs
+MAX_COMMAND_LENGTH = 1_000  # a longer command appears only in the report
 
 
 class Search:
-    """The search before, beside and after a test. A process of its own does the work.
+    """The search that accompanies one test. Call `before`, `beside` and `after`, in that order."""
 
-    It starts a few seconds before the test. It has the lowest priority, so that it does not slow
-    the test's nodes down.
-    """
-
-    def __init__(self, test: Record, console: Console) -> None:
-        self._test, self._console = test, console
-        self._background: Background | None = None
-        self._test_count = 0  # small tests that were tried
-        self._was_shown = False  # whether the best run was shown while the test ran
-        self.best: SmallRun | None = None
-        options = test.options
-        self._short_test = replace(options, time_limit=MAX_SMALL_TEST_SECONDS)
-        has_operations = options.rate > 0 and not options.is_trial
-        self._is_enabled = store.wants_report() and options.search != 0 and has_operations
-        if self._is_enabled and (path := in_arguments(options)):
+    def __init__(self, original: Record, console: Console) -> None:
+        self._original = original
+        self._console = console
+        self._engine: Background | None = None
+        self._result = Result()
+        self._was_printed = False  # whether the counterexample was printed during the test
+        options = original.options
+        has_random_operations = options.rate > 0 and not options.is_trial
+        self._is_enabled = store.wants_report() and options.search != 0 and has_random_operations
+        if self._is_enabled and (path := shared_path_argument(options)):
             self._disable(path)
 
-    def _disable(self, shared: str) -> None:
-        """Does without small tests, since their nodes would share this, and disturb each other."""
-        advice = "; {run} in a path stands for the folder of its test" if "/" in shared else ""
-        self._console.info("workbench", f"no small tests, whose nodes would share {shared}{advice}")
-        self._is_enabled = False
-
-    def _send(self, request: SearchRequest) -> Connection:
-        """Sends a request to the process, which is started if need be. Returns its pipe."""
-        if not self._background:
-            folder = Path(tempfile.mkdtemp(prefix="small-"))  # short, as nodes may limit a path
-            self._background = Background(partial(serve, folder), folder)
-        with suppress(ConnectionError):
-            self._background.pipe.send(request)
-        return self._background.pipe
-
     def before(self) -> None:
-        """Begins to search before a test of real nodes, and waits a little for a result.
-
-        A short test needs no search beside it.
-        """
-        options = self._test.options
-        if self._is_enabled and not options.simulate and options.time_limit >= MIN_TIME_LIMIT:
-            head_start = min(MAX_HEAD_START, options.time_limit / 6)
-            if self._send(SearchRequest(self._short_test)).poll(head_start):
-                self._receive()
+        """Starts the search ahead of a long real-time test, and waits briefly for a result."""
+        options = self._original.options
+        if self._is_enabled and not options.simulate and options.time_limit >= MIN_TEST_SECONDS:
+            head_start = min(MAX_HEAD_START_SECONDS, options.time_limit / 6)
+            if self._request_short_trials(startup=None).poll(head_start):
+                self._receive_result()
 
     async def beside(self) -> None:
-        """Looks on while a test of real nodes runs, and tells at once what is known.
-
-        That is the first fault of a message, operations of which none is ok, and a small test.
-        """
-        alerts, startup = [self._first_warning, self._never_ok], None
+        """Monitors a real-time test, and prints problems as soon as they are known."""
+        monitors = [_first_warning, _never_ok]
+        startup = None
         while True:
-            await asyncio.sleep(max(POLL_SECONDS, now() / 20))  # a long history takes longer
-            for alert in [*alerts]:
-                if findings := alert():
-                    self._tell("\n".join(render(finding, self._test) for finding in findings))
-                    alerts.remove(alert)  # each is told once
-            if self._background and startup is None:
-                startup = startup_seconds(self._test)
+            await asyncio.sleep(max(POLL_SECONDS, now() / 20))  # back off as the history grows
+            for monitor in monitors.copy():
+                if findings := monitor(self._original):
+                    self._alert("\n".join(render(each, self._original) for each in findings))
+                    monitors.remove(monitor)
+            if self._engine and startup is None:
+                startup = _startup_seconds(self._original)
                 if startup is not None:
-                    self._send(SearchRequest(self._short_test, startup))
-            if self._background and self._background.pipe.poll():
-                self._receive()
+                    self._request_short_trials(startup)
+            if self._engine and self._engine.pipe.poll():
+                self._receive_result()
 
-    def _first_warning(self) -> list[Finding]:
-        findings = self._test.metadata.live_findings
-        return [finding for finding in findings if finding.severity == "warning"][:1]
+    def after(self) -> Counterexample | None:
+        """Finishes the search, and prints the counterexample or else the original test's trace.
 
-    def _never_ok(self) -> list[Finding]:
-        is_begun = 0 < len(self._test.history) <= MAX_EVENTS_WATCHED
-        return outcomes.never_ok_so_far(self._test) if is_begun else []
-
-    def _tell(self, text: str) -> None:
-        self._console.print(f"\n{text}\nThe test goes on. Ctrl-C ends it.\n")
-        self._console.flush()
-
-    def _receive(self) -> None:
-        """Takes what was found, and ends the process."""
-        assert self._background
-        with suppress(EOFError, ConnectionError):  # it was killed
-            self.best, self._test_count, shared = self._background.pipe.recv()
-            if shared:
-                self._disable(shared)
-        if self.best:
-            with suppress(OSError):  # a full disk costs no verdict
-                shutil.copytree(self.best.folder, self._test.folder / store.COUNTEREXAMPLE_FOLDER)
-        self._background.end()
-        self._background = None
-        if self.best and not self._test.metadata.end:
-            self._tell(f"A small test fails:\n{report.of_small_run(self.best, self._test.folder)}")
-            self._was_shown = True
-
-    def after(self) -> SmallRun | None:
-        """Tells the smallest run that failed: a small test, or what matters of the given one.
-
-        If neither is short, the search goes on. Files of a small test are in the folder of the
-        given one.
+        The counterexample's files are saved in a subdirectory of the original test's.
         """
-        record, wanted = self._test, failure_of(self._test)
-        lines = [] if self.best else report.of_given_run(record)
-        if self._is_worth_searching(wanted, lines):
-            self._search_after_test(wanted)
-        if self._background:
-            self._background.end()
-        if self.best and not self._was_shown:
-            if wanted and not self.best.failure.is_like(wanted):
-                self._console.print("No small test failed in the same way, but one in another way:")
-            self._console.print(report.of_small_run(self.best, record.folder))
-        elif lines:
-            self._console.print("\n".join(["", *lines, ""]))
-        if self.best:
+        record = self._original
+        target = failure_of(record)
+        original_trace = [] if self._result.counterexample else _format_original(record)
+        if self._should_continue(target, len(original_trace)):
+            self._continue(target)
+        self._stop_engine()
+
+        example = self._result.counterexample
+        if example and not self._was_printed:
+            if target and not example.failure.matches(target):
+                self._console.print("No trial reproduced this failure, but one failed differently:")
+            self._console.print(format_counterexample(example, record.folder))
+        elif original_trace:
+            self._console.print("\n".join(["", *original_trace, ""]))
+        if example:
             with suppress(OSError):
                 html.write(record.folder / store.COUNTEREXAMPLE_FOLDER)
-        return self.best
+        return example
 
-    def _is_worth_searching(self, wanted: Failure | None, lines: list[str]) -> bool:
-        """Tells whether to search after the test, which has this failure and these lines."""
-        record, options = self._test, self._test.options
-        if self.best or not self._is_enabled or record.metadata.interruption or self._console.lost:
+    def _should_continue(self, target: Failure | None, trace_length: int) -> bool:
+        """Whether to keep searching now that the original test is over."""
+        record, options = self._original, self._original.options
+        user_has_left = record.metadata.interruption or self._console.lost
+        if not self._is_enabled or self._result.counterexample or user_has_left:
             return False
-        if wanted:
-            is_short = len(record.messages) <= SHORT_RUN_LINES or 0 < len(lines) <= SHORT_RUN_LINES
+        if target:
+            has_few_messages = len(record.messages) <= SHORT_TRACE_LINES
+            is_short = has_few_messages or 0 < trace_length <= SHORT_TRACE_LINES
             return bool(record.steps) and not is_short
-        # With --test-count, the user already tries many seeds, so only --search asks for more.
+        # --test-count already tries many seeds, so search only if --search asks for it.
         return options.search is not None or (record.valid is True and options.test_count == 1)
 
-    def _search_after_test(self, wanted: Failure | None) -> None:
-        """Searches after a test. Ctrl-C ends only the search."""
-        record = self._test
-        seconds = record.options.search or _default_seconds(record)
+    def _continue(self, target: Failure | None) -> None:
+        """Searches after the original test. Ctrl-C stops the search, but not the command."""
+        record, console = self._original, self._console
+        seconds = record.options.search or _default_search_seconds(record)
         if not seconds:
-            if (get(record.results, "availability", "ok-fraction") or 0) > HEALTHY_OK_SHARE:
-                self._console.print("A passing run can miss rare bugs: --search 60 looks for them.")
+            if (get(record.results, "availability", "ok-fraction") or 0) > HEALTHY_OK_FRACTION:
+                console.print("A passing run can miss rare bugs. Use --search 60 to look for them.")
             return
         with suppress(Interrupted), interruptible():
-            what = "Looking for a small test that fails" + (", too" if wanted else "")
-            self._console.print(f"{what}: up to {seconds:g} s, or until Ctrl-C")
-            self._console.flush()
-            startup = startup_seconds(record) or 0.0
-            self._send(SearchRequest(until_failure(record), startup, seconds, wanted))
-            self._receive()
-        if self._test_count and self._is_enabled and not self.best:
-            self._console.print(f"None of {self._test_count:,} small tests failed.")
+            goal = "a smaller counterexample" if target else "a counterexample"
+            console.print(f"Searching for {goal} for up to {seconds:g} s. Press Ctrl-C to skip.")
+            console.flush()
+            self._send(Request(truncated(record), _startup_seconds(record) or 0.0, seconds, target))
+            self._receive_result()
+        if self._is_enabled and self._result.trial_count and not self._result.counterexample:
+            console.print(f"No counterexample found in {self._result.trial_count:,} trials.")
+
+    # Communicating with the engine
+
+    def _request_short_trials(self, startup: float | None) -> Connection:
+        options = replace(self._original.options, time_limit=MAX_TRIAL_SECONDS)
+        return self._send(Request(options, startup))
+
+    def _send(self, request: Request) -> Connection:
+        """Sends a request to the engine, starting it if necessary. Returns the engine's pipe."""
+        if not self._engine:
+            # Keep the path short: nodes may create Unix sockets, whose path length is limited.
+            folder = Path(tempfile.mkdtemp(prefix="trial-"))
+            self._engine = Background(partial(serve, folder), folder)
+        with suppress(ConnectionError):
+            self._engine.pipe.send(request)
+        return self._engine.pipe
+
+    def _receive_result(self) -> None:
+        """Waits for the engine's result, saves the counterexample, and stops the engine."""
+        assert self._engine
+        with suppress(EOFError, ConnectionError):  # the engine was killed
+            self._result = self._engine.pipe.recv()
+        example, folder = self._result.counterexample, self._original.folder
+        if example:
+            with suppress(OSError):  # a full disk must not cost the user the verdict
+                shutil.copytree(example.folder, folder / store.COUNTEREXAMPLE_FOLDER)
+        self._stop_engine()
+        if self._result.shared_resource:
+            self._disable(self._result.shared_resource)
+        if example and not self._original.metadata.end:
+            self._alert(f"Found a counterexample:\n{format_counterexample(example, folder)}")
+            self._was_printed = True
+
+    def _stop_engine(self) -> None:
+        if self._engine:
+            self._engine.stop()
+            self._engine = None
+
+    # Printing
+
+    def _disable(self, shared_resource: str) -> None:
+        self._is_enabled = False
+        text = f"not searching for counterexamples: concurrent trials would share {shared_resource}"
+        if "/" in shared_resource:
+            text += "; use {run} in a node argument to refer to each run's own directory"
+        self._console.info("workbench", text)
+
+    def _alert(self, text: str) -> None:
+        self._console.print(f"\n{text}\nThe test is still running. Press Ctrl-C to stop it.\n")
+        self._console.flush()
 
 
-def _default_seconds(record: Record) -> float:
-    """Returns how long to search after a test without --search."""
+def format_counterexample(example: Counterexample, original_folder: Path) -> str:
+    """Returns the description and trace of a counterexample, and how to reproduce it."""
+    command = shlex.join([launcher(), "test", *to_argv(example.options)])
+    if len(command) >= MAX_COMMAND_LENGTH:
+        folder = original_folder.relative_to(Path.cwd()) / store.COUNTEREXAMPLE_FOLDER
+        command = f"See the command in {folder / html.FILE_NAME}."
+    if example.reproductions is None:
+        hint = f"To rerun this trial:\n{command}"
+    elif example.reproductions == RERUNS:
+        hint = f"To reproduce:\n{command}"
+    elif example.reproductions:
+        hint = f"To reproduce (failed in {example.reproductions} of {RERUNS} reruns):\n{command}"
+    else:
+        hint = f"This failure is intermittent: it did not recur in {RERUNS} reruns."
+    return "\n".join(
+        ["", example.description, "", *trace.format_trace(example.trace), "", hint, ""]
+    )
+
+
+def _format_original(record: Record) -> list[str]:
+    """Returns the trace of a failed test. For low availability, it covers a single operation."""
+    if record.valid is not False or len(record.messages) > MAX_TRACED_MESSAGES:
+        return []
+    if failure_of(record):
+        return trace.format_trace(trace.build_trace(record))
+    if record.metadata.early_end:
+        return []
+    lines = trace.format_trace(trace.failed_operation_trace(record))
+    heading = "An unsuccessful operation, and all messages sent while it was in flight:"
+    return [heading, "", *lines] if 0 < len(lines) <= trace.MAX_LINES else []
+
+
+def _first_warning(record: Record) -> list[Finding]:
+    return [each for each in record.metadata.live_findings if each.severity == "warning"][:1]
+
+
+def _never_ok(record: Record) -> list[Finding]:
+    is_monitored = 0 < len(record.history) <= MAX_MONITORED_EVENTS
+    return outcomes.never_ok_so_far(record) if is_monitored else []
+
+
+def _default_search_seconds(record: Record) -> float:
+    """Returns how long to search after a test that has no --search."""
     if record.valid is True:
         return 5.0 if record.options.simulate else 0.0
     return 10.0 if record.options.simulate else 15.0
 
 
-def startup_seconds(record: Record) -> float | None:
-    """Returns the seconds until the first operation of a run was ok."""
-    times = (op.time for op in record.history if op.type == "ok")
-    first = next(times, None)
-    return None if first is None else (first - record.metadata.start) / SECOND
+def _startup_seconds(record: Record) -> float | None:
+    """Returns the time until the first successful operation, or None if there was none."""
+    first_ok = next((op for op in record.history if op.type == "ok"), None)
+    return None if first_ok is None else (first_ok.time - record.metadata.start) / SECOND

@@ -1,0 +1,250 @@
+"""The search engine: generates trials until one fails, shrinks it, and reruns the result.
+
+To save time, a trial may take a shortcut: it may simulate nodes that are real in the original test,
+or give them less time to recover. If the shortcut could have caused the failure, the counterexample
+is *unconfirmed*. Every counterexample is rerun without shortcuts, which confirms or rejects it, and
+measures how reliably it reproduces.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import deque
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from concurrent.futures.process import BrokenProcessPool
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from multiprocessing.connection import Connection
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+from workbench.model.options import Options
+from workbench.report.trace import MAX_LINES
+from workbench.search import workers
+from workbench.search.generate import as_trial, can_simulate_trials, generate
+from workbench.search.shrink import Shrinker
+from workbench.search.trial import INVALID, Counterexample, Failure, run_trial
+from workbench.workloads import WORKLOADS
+
+POLL_SECONDS = 0.03
+MAX_PARALLEL_TRIALS = 24  # more than there are cores, because real-time trials mostly sleep
+RERUNS = 3  # real nodes are not deterministic
+CONFIRM_INTERVAL_SECONDS = 1.0  # confirming every counterexample would leave no time to shrink
+
+GENERATE_PROBABILITY = 0.25  # while shrinking; a fresh trial may be smaller still
+REAL_NODES_PROBABILITY = 0.2  # some bugs do not appear in a simulation
+SHORT_RECOVERY_SECONDS = 1.0
+TRIALS_PER_SIZE = 30  # until a trial fails, the size grows by one after this many
+
+# The longest acceptable trace, by seconds since the first confirmed failure. A short trace is best,
+# but a long trace is better than a long wait.
+MAX_LINES_BY_SECONDS = {0: 4, 1: 12, 2: MAX_LINES, 10: math.inf}
+
+
+class Request(NamedTuple):
+    """What to search for. A later request updates a search that is already running."""
+
+    original: Options
+    startup: float | None = None  # seconds until the nodes can serve requests, if known
+    seconds: float = math.inf  # the time limit of the search
+    target: Failure | None = None  # the failure to reproduce; by default, the first one found
+
+
+class Result(NamedTuple):
+    """The outcome of a search."""
+
+    counterexample: Counterexample | None = None
+    trial_count: int = 0
+    shared_resource: str | None = None  # a file or port that made trials interfere with each other
+
+
+@dataclass
+class Candidate:
+    """A counterexample that is being rerun."""
+
+    example: Counterexample
+    reruns: list[Counterexample | None] = field(default_factory=list)  # None for one that passed
+
+
+def serve(folder: Path, pipe: Connection) -> None:
+    """The main function of the search process: receives `Request`s, and sends one `Result`."""
+    pipe.send(Engine(folder, pipe.recv()).run(pipe))
+    pipe.recv()  # wait to be killed, along with the trials that are still running
+
+
+class Engine:
+    """Runs trials in parallel, in subdirectories of `folder`. A counterexample has three stages:
+
+    1. It is shrunk, until a smaller one replaces it.
+    2. Once it is small enough, or if it needs confirmation, it becomes a candidate and is rerun.
+    3. Unless the reruns reject it, it competes to be the best counterexample, which is the result.
+    """
+
+    def __init__(self, folder: Path, request: Request) -> None:
+        self._folder = folder
+        self._rng = Random(request.original.seed)
+        self._target: Failure | None = None
+        self._apply(request)
+
+        self._trial_count = 0
+        self._first_failure_at = math.inf
+        self._shrinker: Shrinker | None = None
+        self._last_candidate: Counterexample | None = None
+        self._next_confirmation_at = 0.0
+        self._rerun_queue = deque[Candidate]()
+        self._best: Counterexample | None = None
+
+    def _apply(self, request: Request) -> None:
+        self._original = as_trial(request.original)
+        self._startup = request.startup
+        self._deadline = time.monotonic() + request.seconds
+        self._target = request.target or self._target
+
+    def run(self, requests: Connection | None = None) -> Result:
+        """Searches until it has a counterexample that is small enough, or time runs out."""
+        running = dict[Future[Counterexample | None], Candidate | None]()
+        throttle, detector = workers.Throttle(), workers.SharingDetector(self._folder)
+        # The disk may fill up, the user may delete the program, or a worker may be killed.
+        with suppress(OSError, BrokenProcessPool):
+            pool = workers.pool(MAX_PARALLEL_TRIALS)
+            while not self._is_done():
+                if requests and requests.poll():
+                    self._apply(requests.recv())
+                is_urgent = bool(self._rerun_queue)
+                if len(running) < MAX_PARALLEL_TRIALS and throttle.admit(len(running), is_urgent):
+                    trial, candidate = self._next_trial()
+                    self._trial_count += 1
+                    folder = self._folder / str(self._trial_count)
+                    running[pool.submit(run_trial, trial, folder)] = candidate
+                timeout = 0 if self._rerun_queue else POLL_SECONDS
+                for future in wait(running, timeout, FIRST_COMPLETED).done:
+                    self._on_trial_done(future.result(), running.pop(future))
+                if resource := detector.poll():
+                    return Result(None, self._trial_count, resource)
+        return Result(self._best or self._fallback(), self._trial_count)
+
+    def _is_done(self) -> bool:
+        has_result = self._best is not None and self._is_good_enough(self._best)
+        return has_result or time.monotonic() >= self._deadline
+
+    def _fallback(self) -> Counterexample | None:
+        """Returns the counterexample that there was no time to rerun, unless it is unconfirmed."""
+        if not self._shrinker or self._is_unconfirmed(self._shrinker.example):
+            return None
+        example = self._shrinker.example
+        # A simulation is deterministic, so every rerun would have failed.
+        return example._replace(reproductions=RERUNS if example.options.simulate else None)
+
+    # Choosing the next trial
+
+    def _next_trial(self) -> tuple[Options, Candidate | None]:
+        """Returns the next trial, and the candidate that it reruns, if any."""
+        if self._shrinker:
+            self._queue_reruns_if_due(self._shrinker.example)
+        if self._rerun_queue:
+            candidate = self._rerun_queue.popleft()
+            return self._without_shortcuts(candidate.example.options), candidate
+        if self._shrinker and self._rng.random() > GENERATE_PROBABILITY:
+            if trial := self._shrinker.next_trial():
+                return trial, None
+            self._shrinker = None
+        return self._generate(), None
+
+    def _queue_reruns_if_due(self, example: Counterexample) -> None:
+        if self._is_unconfirmed(example):
+            # Confirmation is slow, so start it without waiting for the shrinker.
+            is_due = time.monotonic() >= self._next_confirmation_at
+        else:
+            is_due = self._is_good_enough(example)
+        if is_due and example is not self._last_candidate:
+            self._last_candidate = example
+            self._next_confirmation_at = time.monotonic() + CONFIRM_INTERVAL_SECONDS
+            self._rerun_queue += [Candidate(example)] * RERUNS
+
+    def _generate(self) -> Options:
+        """Returns a new trial. As long as nothing has failed, every second one grows in size."""
+        should_grow = not (self._best or self._shrinker) and self._trial_count % 2 == 1
+        min_size = 1 + self._trial_count / TRIALS_PER_SIZE if should_grow else 1
+        base = self._with_shortcut(self._original)
+        return generate(base, self._rng, self._startup or 0, min_size)
+
+    @cached_property
+    def _may_simulate(self) -> bool:
+        return can_simulate_trials(self._original)
+
+    def _with_shortcut(self, trial: Options) -> Options:
+        if self._may_simulate and self._rng.random() > REAL_NODES_PROBABILITY:
+            return replace(trial, simulate=True)
+        if WORKLOADS[trial.workload].final_operation and not trial.simulate:
+            return replace(trial, recovery=SHORT_RECOVERY_SECONDS)
+        return trial
+
+    def _without_shortcuts(self, trial: Options) -> Options:
+        return replace(trial, simulate=self._original.simulate, recovery=self._original.recovery)
+
+    # Handling the outcome of a trial
+
+    def _on_trial_done(self, example: Counterexample | None, candidate: Candidate | None) -> None:
+        """`example` is None if the trial passed. `candidate` is None unless it was a rerun."""
+        if example and self._is_relevant(example):
+            self._on_counterexample(example)
+        if candidate:
+            candidate.reruns.append(example)
+            if len(candidate.reruns) == RERUNS:
+                self._on_reruns_done(candidate)
+
+    def _on_counterexample(self, example: Counterexample) -> None:
+        self._target = self._target or example.failure
+        if not self._is_unconfirmed(example):
+            self._first_failure_at = min(self._first_failure_at, time.monotonic())
+        current = self._shrinker
+        if not current or self._rank(example) < self._rank(current.example):
+            self._shrinker = Shrinker(example, self._rng, current.tried if current else 0)
+
+    def _on_reruns_done(self, candidate: Candidate) -> None:
+        example = candidate.example
+        reproduced = [
+            rerun for rerun in candidate.reruns if rerun and rerun.failure.matches(example.failure)
+        ]
+        confirmed = reproduced if self._is_unconfirmed(example) else [example, *reproduced]
+        if not confirmed:
+            self._reject(example)
+            return
+        smallest = min(confirmed, key=self._rank)._replace(reproductions=len(reproduced))
+        if not self._best or self._rank(smallest) < self._rank(self._best):
+            self._best = smallest
+
+    def _reject(self, example: Counterexample) -> None:
+        """Drops a false positive. If it came from a simulation, later trials use real nodes."""
+        if example.options.simulate:
+            self._may_simulate = False
+        if self._shrinker and self._shrinker.example is example:
+            self._shrinker = None
+
+    # Evaluating counterexamples
+
+    def _is_relevant(self, example: Counterexample) -> bool:
+        """Ignores nodes that fail before serving any request. The original test reports that."""
+        has_served = self._startup is not None and bool(example.ops)
+        return example.failure.kind == INVALID or has_served
+
+    def _is_unconfirmed(self, example: Counterexample) -> bool:
+        """Whether a shortcut could have caused the failure."""
+        was_simulated = example.options.simulate != self._original.simulate
+        was_rushed = example.options.recovery != self._original.recovery
+        return was_simulated or (was_rushed and example.depends_on_recovery)
+
+    def _is_on_target(self, example: Counterexample) -> bool:
+        return not self._target or example.failure.matches(self._target)
+
+    def _is_good_enough(self, example: Counterexample) -> bool:
+        elapsed = time.monotonic() - self._first_failure_at
+        limits = [lines for seconds, lines in MAX_LINES_BY_SECONDS.items() if seconds <= elapsed]
+        return self._is_on_target(example) and len(example.trace) <= max(limits, default=0)
+
+    def _rank(self, example: Counterexample) -> tuple[float, ...]:
+        """A sort key: counterexamples for the target failure come first, then smaller ones."""
+        return not self._is_on_target(example), *example.size

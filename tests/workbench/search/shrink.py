@@ -1,0 +1,144 @@
+"""Shrinks a counterexample.
+
+A shrink pass yields trials that are each simpler than the counterexample in one respect. Passes
+run nothing themselves: the engine runs the trials, and starts a new `Shrinker` whenever one of them
+yields a smaller counterexample. To add a pass, write a generator and list it in PASSES.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from itertools import islice
+from random import Random
+
+from workbench.model import schedule
+from workbench.model.options import DEFAULTS, Options
+from workbench.model.schedule import ScheduledOp
+from workbench.search.generate import SEEDS
+from workbench.search.trial import MIN_SECONDS, Counterexample, rounded
+from workbench.workloads import WORKLOADS
+
+
+def remove_all_operations(example: Counterexample) -> Iterator[Options]:
+    """Nodes can fail without any requests, for example by electing two leaders."""
+    if example.ops:
+        yield replace(example.replay, operations="", rate=0)
+
+
+def remove_faults(example: Counterexample) -> Iterator[Options]:
+    if example.replay.nemesis:
+        yield replace(example.replay, nemesis=())
+
+
+def remove_extra_clients(example: Counterexample) -> Iterator[Options]:
+    trial = example.replay
+    minimum = WORKLOADS[trial.workload].threads_per_node
+    if trial.concurrency // trial.node_count > minimum:
+        yield replace(trial, concurrency=trial.node_count * minimum)
+
+
+def remove_one_node(example: Counterexample) -> Iterator[Options]:
+    trial = example.replay
+    clients_per_node = trial.concurrency // trial.node_count
+    if nodes := trial.node_count - 1:
+        yield replace(trial, node_count=nodes, concurrency=nodes * clients_per_node)
+
+
+def keep_only_witness(example: Counterexample) -> Iterator[Options]:
+    if example.witness:
+        yield _with_ops(example, example.witness)
+
+
+def remove_initial_delay(example: Counterexample) -> Iterator[Options]:
+    if example.ops and example.ops[0].time > MIN_SECONDS:
+        yield _rescheduled(example, skip=example.ops[0].time)
+
+
+def double_speed(example: Counterexample) -> Iterator[Options]:
+    if example.replay.time_limit > 2 * MIN_SECONDS:
+        yield _rescheduled(example, speed=2)
+
+
+def remove_operations(example: Counterexample) -> Iterator[Options]:
+    """Delta debugging: removes each half, then each quarter, and so on down to each operation."""
+    ops = example.ops
+    size = len(ops)
+    while size := size // 2:
+        for start in range(0, len(ops), size):
+            yield _with_ops(example, ops[:start] + ops[start + size :])
+
+
+def remove_micro_operations(example: Counterexample) -> Iterator[Options]:
+    ops = example.ops
+    for i, op in enumerate(ops):
+        if op.f == "txn" and len(op.value) > 1:
+            for j in range(len(op.value)):
+                shorter = op._replace(value=op.value[:j] + op.value[j + 1 :])
+                yield _with_ops(example, [*ops[:i], shorter, *ops[i + 1 :]])
+
+
+def reset_network_options(example: Counterexample) -> Iterator[Options]:
+    for name in "nemesis", "latency", "latency_dist", "nemesis_interval":
+        if getattr(example.replay, name) != DEFAULTS[name]:
+            yield replace(example.replay, **{name: DEFAULTS[name]})
+
+
+# The passes that remove the most come first.
+PASSES = (
+    remove_all_operations,
+    remove_faults,
+    remove_extra_clients,
+    remove_one_node,
+    keep_only_witness,
+    remove_initial_delay,
+    double_speed,
+    remove_operations,
+    remove_micro_operations,
+    reset_network_options,
+)
+
+
+class Shrinker:
+    """Hands out the trials of all passes for one counterexample.
+
+    The first `postpone` trials are moved to the end. The engine passes the number that it tried on
+    the previous counterexample: those reductions did not work there, and are unlikely to work now.
+    """
+
+    def __init__(self, example: Counterexample, rng: Random, postpone: int = 0) -> None:
+        self.example = example
+        self.tried = 0
+        self._trials = self._all_trials(rng, postpone)
+
+    def next_trial(self) -> Options | None:
+        """Returns the next trial, or None once all passes are exhausted."""
+        trial = next(self._trials, None)
+        if trial:
+            self.tried += 1
+        return trial
+
+    def _all_trials(self, rng: Random, postpone: int) -> Iterator[Options]:
+        yield from islice(self._run_passes(), postpone, None)
+        yield from islice(self._run_passes(), postpone)
+        # A reduction also changes the timing, so it may fail again under another seed.
+        for trial in self._run_passes():
+            yield replace(trial, seed=rng.randrange(SEEDS))
+
+    def _run_passes(self) -> Iterator[Options]:
+        for shrink_pass in PASSES:
+            yield from shrink_pass(self.example)
+
+
+def _with_ops(example: Counterexample, ops: Iterable[ScheduledOp]) -> Options:
+    return replace(example.replay, operations=schedule.text(ops))
+
+
+def _rescheduled(example: Counterexample, skip: float = 0, speed: float = 1) -> Options:
+    """Returns the replay without its first `skip` seconds, and `speed` times as fast."""
+    ops = [op._replace(time=max(0, op.time - skip) / speed) for op in example.ops]
+    return replace(
+        _with_ops(example, ops),
+        time_limit=rounded(max(MIN_SECONDS, (example.replay.time_limit - skip) / speed)),
+        nemesis_interval=rounded(example.replay.nemesis_interval / speed),
+    )

@@ -1,0 +1,211 @@
+"""Runs a single trial, classifies its failure, and keeps the run as a counterexample."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+from workbench.clock import SECOND, Stop, core_wait
+from workbench.explain.node_bugs import errors_in_logs
+from workbench.model import schedule
+from workbench.model.finding import Code
+from workbench.model.history import clients
+from workbench.model.journal import Journal
+from workbench.model.options import DEFAULTS, Options, to_argv
+from workbench.model.protocol import Message
+from workbench.model.record import Record
+from workbench.model.schedule import ScheduledOp
+from workbench.model.verdict import Verdict, get
+from workbench.report import witness
+from workbench.report.diagnostics import render
+from workbench.report.summary import describe_failure, results_map
+from workbench.report.trace import Line, build_trace
+from workbench.run.runner import run_test
+from workbench.store.record import write_results, write_run
+
+# Classifying failures
+
+INVALID = "invalid-history"
+NODE_ABORTS: set[Code] = {"malformed-reply", "node-exited", "setup-timeout"}
+ERROR_NAME = re.compile(r"\w+(?:Error|Exception)\b|panic: [\w ]+")
+# Elle reports this if no transaction depends on another, which is normal in a short or faulty run.
+EMPTY_GRAPH = "empty-transaction-graph"
+
+
+class Failure(NamedTuple):
+    """A class of failures. The search uses it to decide whether two runs show the same bug."""
+
+    kind: str  # INVALID, or the code of the finding that stopped the run
+    symptoms: Collection[str] = ()  # the checker's anomalies, or the errors that a node printed
+
+    def matches(self, other: Failure) -> bool:
+        """Whether this has the same kind as `other`, and one of its symptoms if it has any."""
+        shares_symptom = any(symptom in other.symptoms for symptom in self.symptoms)
+        return self.kind == other.kind and (shares_symptom or not other.symptoms)
+
+
+def failure_of(record: Record) -> Failure | None:
+    """Classifies a run. Returns None unless it demonstrates a bug in the nodes.
+
+    Low availability does not count: correct nodes may reject every operation of a short run.
+    """
+    if violation := record.metadata.violation:
+        # The program may address a node that exists only in the original test.
+        is_excused = record.options.trial and violation.code == "unknown-destination"
+        return None if is_excused else Failure(violation.code)
+    if abort := record.metadata.abort:
+        errors = ERROR_NAME.findall(abort.details.get("error") or abort.details.get("output", ""))
+        return Failure(abort.code, errors) if abort.code in NODE_ABORTS else None
+    results = get(record.results, "workload")
+    anomalies = Verdict(None, results).anomalies
+    if get(results, "valid?") is not False or anomalies == [EMPTY_GRAPH]:
+        return None
+    return Failure(INVALID, set(anomalies) - {EMPTY_GRAPH})
+
+
+def strict_failure_of(record: Record) -> Failure | None:
+    """Like `failure_of`, but also counts any abort, an unknown verdict, and a logged traceback.
+
+    These do not prove that the nodes are incorrect, but a soak should never see them.
+    """
+    if failure := failure_of(record):
+        return failure
+    if record.metadata.abort:
+        return Failure(record.metadata.abort.code)
+    if record.valid is None and any(op.type == "ok" for op in clients(record.history)):
+        return Failure("unknown-verdict")
+    return Failure("traceback") if any(errors_in_logs(record.folder)) else None
+
+
+def describe(record: Record) -> str:
+    """Returns the reason why a run failed, followed by any errors in the nodes' logs."""
+    errors = errors_in_logs(record.folder, record.metadata.abort)
+    texts = [describe_failure(record), *(render(error, record) for error in errors)]
+    return "\n".join(filter(None, texts))
+
+
+# Running trials
+
+MAX_MESSAGES = 10_000
+MAX_CPU_WAIT_SECONDS = 0.5
+MIN_SECONDS = 0.1  # real nodes cannot reproduce timing that is finer than this
+# Final reads can report these merely because the nodes had too little time to recover.
+RECOVERY_ANOMALIES = {"errors", "lost", "lost-write", "unseen"}
+# These have no effect with --operations, so resetting them shortens the command.
+GENERATOR_OPTIONS = "rate", "key_count", "max_txn_length", "max_writes_per_key"
+
+
+class Counterexample(NamedTuple):
+    """A trial that failed."""
+
+    options: Options
+    folder: Path
+    failure: Failure
+    description: str
+    trace: list[Line]
+    ops: list[ScheduledOp]  # those that started before the failure, excluding final reads
+    witness: list[ScheduledOp]  # the subset of `ops` that the checker cites
+    replay: Options  # a trial that runs exactly `ops`, and stops after the failure
+    depends_on_recovery: bool  # whether a longer recovery period could make it pass
+    reproductions: int | None = None  # reruns that failed the same way; None if it was not rerun
+
+    @property
+    def size(self) -> tuple[float, ...]:
+        """A sort key that measures how much the user has to read."""
+        chars = sum(len(line.text) for line in self.trace)
+        return len(self.trace), self.options.time_limit, chars, len(to_argv(self.options))
+
+
+class TooManyMessages(Stop):
+    """The trial is too large to be a useful counterexample."""
+
+
+class LimitedJournal(Journal):
+    """A journal that stops the run after MAX_MESSAGES."""
+
+    def log(self, event: str, message: Message, time: int) -> None:
+        if message["id"] >= MAX_MESSAGES:
+            raise TooManyMessages
+        super().log(event, message, time)
+
+
+def run_trial(options: Options, folder: Path) -> Counterexample | None:
+    """Runs a trial in the new directory `folder`, which is kept only if the trial fails."""
+    folder.mkdir()
+    record = Record(options, folder, journal=LimitedJournal())
+    wait_before = core_wait()
+    with suppress(TooManyMessages):
+        with _working_directory(folder):
+            run_test(record)
+        # On an overloaded machine, even correct nodes miss real-time deadlines.
+        was_starved = not options.simulate and core_wait() - wait_before >= MAX_CPU_WAIT_SECONDS
+        failure = failure_of(record)
+        if failure and not was_starved and not record.metadata.interruption:
+            write_run(record)
+            write_results(record, results_map(record))
+            return _counterexample(record, failure)
+    shutil.rmtree(folder, ignore_errors=True)
+    return None
+
+
+@contextmanager
+def _working_directory(folder: Path) -> Iterator[None]:
+    """Redirects relative paths and temporary files, so that concurrent trials stay isolated."""
+    previous = Path.cwd()
+    os.chdir(folder)
+    tempfile.tempdir = str(folder)
+    try:
+        yield
+    finally:
+        os.chdir(previous)
+        tempfile.tempdir = None
+
+
+def _counterexample(record: Record, failure: Failure) -> Counterexample:
+    failed_at = _seconds_until_failure(record)
+    ops = [op for op in record.steps if op.time <= failed_at]
+    replay = truncated(record)
+    if ops:
+        defaults = {name: DEFAULTS[name] for name in GENERATOR_OPTIONS}
+        replay = replace(replay, operations=schedule.text(ops), **defaults)
+    is_permanent = record.metadata.early_end or set(failure.symptoms) - RECOVERY_ANOMALIES
+    return Counterexample(
+        options=record.options,
+        folder=record.folder,
+        failure=failure,
+        description=describe(record),
+        trace=build_trace(record),
+        ops=ops,
+        witness=_witness(record, ops),
+        replay=replay,
+        depends_on_recovery=not is_permanent,
+    )
+
+
+def _witness(record: Record, ops: Sequence[ScheduledOp]) -> list[ScheduledOp]:
+    """Returns those of `ops` that the checker cites. The nth op is the nth client invocation."""
+    cited = {pair.invocation.index for pair in witness.operations(record)}
+    invocations = (event for event in clients(record.history) if event.type == "invoke")
+    return [op for op, event in zip(ops, invocations, strict=False) if event.index in cited]
+
+
+def _seconds_until_failure(record: Record) -> float:
+    return (witness.end(record) - record.metadata.start) / SECOND
+
+
+def truncated(record: Record) -> Options:
+    """Returns the options of a run, with the time limit cut to just after its failure."""
+    seconds = max(MIN_SECONDS, 1.01 * _seconds_until_failure(record))
+    return replace(record.options, time_limit=rounded(min(record.options.time_limit, seconds)))
+
+
+def rounded(number: float) -> float:
+    """Rounds to three significant digits, so that a printed command is both short and exact."""
+    return float(f"{number:.3g}")
