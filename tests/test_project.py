@@ -23,7 +23,7 @@ import pytest
 from raft import Map
 from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable
 from tools.world import World
-from workbench.cli.flags import extension_flags
+from workbench.cli.flags import EXTENSION_FLAGS
 
 # The READMEs
 
@@ -290,8 +290,8 @@ def test_check_always_runs_the_workbench(clone: Clone) -> None:
 
 
 def test_extension_flags_exclude_maelstroms_own() -> None:
-    assert {"--seed", "--simulate", "--strict", "-v", "--verbose"} <= extension_flags()
-    assert extension_flags().isdisjoint(["--rate", "--nemesis", "--log-stderr", "-w", "-h"])
+    assert {"--seed", "--simulate", "--strict", "-v", "--verbose"} <= EXTENSION_FLAGS
+    assert EXTENSION_FLAGS.isdisjoint(["--rate", "--nemesis", "--log-stderr", "-w", "-h"])
 
 
 def test_a_launcher_is_not_mistaken_for_the_real_maelstrom(clone: Clone) -> None:

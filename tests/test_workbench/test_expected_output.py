@@ -1,4 +1,4 @@
-"""Seeded runs produce the histories, verdicts and console output that are recorded in testdata.
+"""Compares the histories, verdicts and console output of seeded runs with those in testdata.
 
 After an intended change, run `make expected` and review the diff. Each case has two files:
 NAME.edn.gz is its history, and NAME.txt has its verdict on the first line, then its output.

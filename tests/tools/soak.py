@@ -25,8 +25,8 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import NamedTuple
 
-from workbench.cli import command_line
-from workbench.cli.arguments import CRASH_STATUS, Parser, count, number
+from workbench.cli import flags
+from workbench.cli.flags import CRASH_STATUS, Parser, count, number
 from workbench.clock import Interrupted, interruptible, seeded_rng
 from workbench.model.history import clients, outcome
 from workbench.model.options import Options
@@ -139,7 +139,7 @@ def simulate(options: Options) -> Outcome:
 def run_seed(binary: str, seed: int) -> Outcome:
     """Runs one seed. An exception in the workbench is reported as a failure of that seed."""
     try:
-        return simulate(command_line.parse(arguments(seed, binary)))
+        return simulate(flags.parse(arguments(seed, binary)))
     except Exception:
         return Outcome(seed, kind="workbench-bug", description=traceback.format_exc())
 
@@ -196,7 +196,7 @@ def main(argv: list[str]) -> int:
         "in a clone of this repository, with PYTHONPATH=.:tests",
     )
     args = parser.parse_args(argv)
-    command_line.parse(arguments(args.first, args.bin))  # exits if the binary does not exist
+    flags.parse(arguments(args.first, args.bin))  # exits if the binary does not exist
     console, failed = Console(), Counter[str]()  # counts by class of failure
     coverage = Counter(dict.fromkeys(COVERAGE, 0))
     ran = operations = served = exit_status = 0

@@ -9,7 +9,7 @@ import pytest
 from test_workbench.support.findings import codes
 from test_workbench.support.simulated import ECHO, findings, problems, simulate
 from workbench import workloads
-from workbench.cli.check import judge_path
+from workbench.cli.check import check_path
 from workbench.model import edn
 from workbench.model.edn import Keyword
 from workbench.model.history import Op
@@ -92,7 +92,7 @@ def test_a_race_shows_without_any_latency(seed: int, tmp_path: Path) -> None:
 def test_without_an_ok_operation_a_history_is_unknown(tmp_path: Path) -> None:
     path = tmp_path / "history.txt"
     path.write_text("0 :invoke :write 1\n0 :fail :write 1 :no-table\n" * 3)
-    (judgement,) = judge_path(path)
+    (judgement,) = check_path(path)
     assert judgement.verdict.valid is None
     assert codes(judgement.verdict.reasons) == ["no-ok-operations"]
 

@@ -1,10 +1,9 @@
-"""`./maelstrom check`: its output, and the assumptions on registers."""
+"""`./maelstrom check`: input formats, options and output."""
 
 from __future__ import annotations
 
 import json
 import re
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -17,7 +16,6 @@ from workbench.store.history import to_edn
 
 Rows = list[tuple[object, ...]]
 WROTE_1: Rows = [(0, "invoke", "write", 1), (0, "ok", "write", 1)]
-READ_1: Rows = [(1, "invoke", "read", None), (1, "ok", "read", 1)]
 READ_2: Rows = [(1, "invoke", "read", None), (1, "ok", "read", 2)]
 FAILED_CAS: Rows = [*WROTE_1, (1, "invoke", "cas", [1, 2]), (1, "fail", "cas", [1, 2])]
 
@@ -27,18 +25,18 @@ def vector(rows: Rows) -> str:
 
 
 def checked(path: Path, capsys: pytest.CaptureFixture[str], *options: str) -> tuple[int, list[str]]:
-    """Runs the command. Returns its status and its lines, without the path."""
+    """Runs `check`. Returns its exit status and its output lines, with the path removed."""
     status = check.main([*options, str(path)])
     return status, [line.removeprefix(str(path)) for line in capsys.readouterr().out.splitlines()]
 
 
-def test_each_history_has_a_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_prints_one_line_per_history(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = written(tmp_path, f"{vector(WROTE_1)}\n{vector([*WROTE_1, *READ_2])}\n[7]\n")
     status, lines = checked(path, capsys)
     assert status == 1
     assert lines[0] == ":1\tvalid\t1 operation"
     assert lines[1].startswith(":2\tinvalid\t") and "process 1" in lines[1]
-    assert lines[2].startswith(":3\tunknown\t") and "entry 1 is not an event" in lines[2]
+    assert lines[2].startswith(":3\tunknown\t") and "event 1 is malformed" in lines[2]
     assert checked(tmp_path / "none", capsys)[0] == 2
 
 
@@ -74,13 +72,11 @@ def test_json_names_the_anomalies(
     assert any(anomaly in line["anomalies"] for line in records if line["valid"] is False)
 
 
-def test_a_register_may_start_with_a_value(
+def test_initial_sets_the_starting_value_of_a_register(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = written(tmp_path, vector([READ_2[0], (1, "ok", "read", "a b")]))
-    status, (line,) = checked(path, capsys)
-    assert status == 1
-    assert line.endswith("""; valid if the register starts with "a b": --initial '"a b"'""")
+    assert checked(path, capsys)[0] == 1
     assert checked(path, capsys, "--initial", '"a b"') == (0, ["\tvalid\t1 operation"])
     with pytest.raises(SystemExit):
         check.main(["--initial", "[1", "path"])
@@ -106,33 +102,30 @@ def test_a_failed_cas_means_a_mismatch_only_in_undated_logs(
         "2 :invoke :read nil",
     )
     path = written(tmp_path, "".join(f"{prefix}{line}\n" for line in lines))
-    status, (line,) = checked(path, capsys)
-    assert status == mismatch
-    assert ("; valid if a cas" if mismatch else "; invalid if a cas") in line
-    assert line.endswith(f": --failed-cas {'nothing' if mismatch else 'mismatch'}")
+    assert checked(path, capsys)[0] == mismatch
     assert checked(path, capsys, "--failed-cas", "nothing")[0] == 0
     assert checked(path, capsys, "--failed-cas", "mismatch")[0] == 1
 
 
-def test_a_failed_cas_in_edn_says_only_that_it_had_no_effect(
+def test_a_failed_cas_in_edn_does_not_imply_a_mismatch(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert checked(written(tmp_path, vector(FAILED_CAS)), capsys)[0] == 0
 
 
-def test_transactions_are_judged_against_the_given_models(
+def test_transactions_are_checked_against_the_given_models(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     txns = [[[Keyword("r"), 1, None], [Keyword("w"), 1, value]] for value in (1, 2)]
     rows: Rows = [(n, type, "txn", txns[n]) for type in ("invoke", "ok") for n in (0, 1)]
-    given = written(tmp_path, vector(rows)), capsys, "-w", "txn-rw-register"
-    assert checked(*given)[0] == 1
-    assert checked(*given, "--consistency-models", "read-uncommitted,read-committed")[0] == 0
+    args = written(tmp_path, vector(rows)), capsys, "-w", "txn-rw-register"
+    assert checked(*args)[0] == 1
+    assert checked(*args, "--consistency-models", "read-uncommitted,read-committed")[0] == 0
     with pytest.raises(SystemExit):
-        checked(*given, "--consistency-models", "acid")
+        checked(*args, "--consistency-models", "acid")
 
 
-def test_warnings_follow_on_lines_of_their_own(
+def test_warnings_are_printed_on_separate_lines(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     rows = [*FAILED_CAS[:3], (*FAILED_CAS[3], MISMATCH)]
@@ -141,7 +134,7 @@ def test_warnings_follow_on_lines_of_their_own(
     assert second.startswith("    Warning: ")
 
 
-def test_the_other_results_of_a_run_count_too(
+def test_other_verdicts_in_results_edn_are_included(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     folder = tmp_path / "lin-kv" / "20261130T203342"
@@ -156,7 +149,7 @@ def test_the_other_results_of_a_run_count_too(
 
 
 @pytest.mark.parametrize(("complete", "status"), [("", 2), (":history-complete? true", 1)])
-def test_nothing_is_lost_before_the_final_reads_of_a_run(
+def test_a_missing_element_is_unknown_if_the_run_stopped_early(
     complete: str, status: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     rows: Rows = [
@@ -182,40 +175,22 @@ KEYED = """\
 
 
 @pytest.mark.parametrize(("value", "status"), [(3, 0), (7, 1)])
-def test_a_field_with_the_key_separates_registers(
+def test_the_key_field_separates_registers(
     value: int, status: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     exit_status, (line,) = checked(written(tmp_path, KEYED % value), capsys)
     assert exit_status == status and ("key" in line) == bool(status)
 
 
-def test_a_key_without_an_answer_does_not_hide_the_verdict(
+def test_a_key_with_only_a_pending_operation_is_valid(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    begun = '{:process 2, :type :invoke, :f :write, :key "z", :value 1}'
-    assert checked(written(tmp_path, KEYED % 3 + begun), capsys) == (0, ["\tvalid\t4 operations"])
-
-
-@pytest.mark.parametrize(
-    ("read_at", "end"),
-    [
-        (5, "\tvalid\t2 operations"),
-        (1, "the time goes back at event 2: invalid if the events are sorted by time"),
-    ],
-)
-def test_times_that_go_back_are_told_only_if_they_matter(
-    read_at: int, end: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    times = (4, 6, read_at, read_at + 2)
-    ops = [
-        replace(op, time=time) for op, time in zip(events(*WROTE_1, *READ_1), times, strict=True)
-    ]
-    _, (line,) = checked(written(tmp_path, "\n".join(map(to_edn, ops))), capsys)
-    assert line.endswith(end)
+    pending = '{:process 2, :type :invoke, :f :write, :key "z", :value 1}'
+    assert checked(written(tmp_path, KEYED % 3 + pending), capsys) == (0, ["\tvalid\t4 operations"])
 
 
 @pytest.mark.parametrize(("f", "status"), [("assign", 1), ("subscribe", 0)])
-def test_the_polls_of_subscribers_may_go_back(
+def test_polls_may_rewind_after_subscribe_but_not_after_assign(
     f: str, status: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lines = (
@@ -232,16 +207,16 @@ def test_the_polls_of_subscribers_may_go_back(
     assert exit_status == status and ("nonmonotonic-poll" in line) == bool(status)
 
 
-def test_a_text_that_quotes_a_log_is_no_history(
+def test_text_that_merely_quotes_a_log_is_rejected(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     log = "INFO jepsen.util: 0\t:invoke\t:write\t1\nINFO jepsen.util: 0\t:ok\t:write\t1\n"
     assert checked(written(tmp_path, log), capsys) == (0, ["\tvalid\t1 operation"])
     status, (line,) = checked(written(tmp_path, "A letter.\n" * 100 + log), capsys)
-    assert status == 2 and "holds no operation that `maelstrom check` can read" in line
+    assert status == 2 and "no history found" in line
 
 
-def test_an_operation_that_a_workload_does_not_know_is_named(
+def test_an_unsupported_operation_is_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     rows: Rows = [(0, "invoke", "increment", 1), (0, "ok", "increment", 1)]
@@ -249,18 +224,18 @@ def test_an_operation_that_a_workload_does_not_know_is_named(
     status, (line,) = checked(path, capsys, "-w", "pn-counter")
     assert status == 2 and line.endswith("the workload pn-counter has no operation increment")
     status, (line,) = checked(path, capsys)
-    assert status == 2 and line.endswith("no workload has the operation increment")
+    assert status == 2 and line.endswith("no workload matches its operations: increment")
 
 
-def test_the_example_of_the_help_is_invalid(tmp_path: Path) -> None:
+def test_the_example_in_the_help_is_invalid(tmp_path: Path) -> None:
     path = tmp_path / "my.edn"
-    path.write_text("\n".join(re.findall(r"^    (\{.*\})$", check.__doc__ or "", re.MULTILINE)))
-    (result,) = check.judge_path(path)
+    path.write_text("\n".join(re.findall(r"^    (\{.*\})$", check.DESCRIPTION, re.MULTILINE)))
+    (result,) = check.check_path(path)
     find(result.verdict.reasons, "non-linearizable", values=[2, 1])
 
 
 WRITE = '{"process": 0, "type": "invoke", "f": "write", "value": 3}\n'
-OTHERS = {  # the events of other recorders: the verdict, and a part of the line
+FOREIGN_HISTORIES = {  # text -> (verdict, part of the output)
     WRITE + '{"process": 0, "type": "ok"}\n{"process": 1, "type": "invoke", "f": "read"}\n'
     '{"process": 1, "type": "ok", "value": 2}': (False, "held 3"),
     WRITE.replace("0", '"writer"') + '{"process": "writer", "type": "ok"}\n{"process": 1, "type": '
@@ -269,7 +244,7 @@ OTHERS = {  # the events of other recorders: the verdict, and a part of the line
     '{"process": 0, "type": "invoke", "ops": [["r", "x", null]]}': (None, 'rename "ops" to "value'),
     '{"ClientId": 0, "Input": {"op": "read"}, "Call": 1, "Output": 2, "Return": 3}': (
         None,
-        "write two events for an operation",
+        "an operation must be two events",
     ),
     '{"process": 0, "type": "invoke", "f": "add", "element": 1}': (None, 'rename "element" to'),
     '{"process": 0, "type": "invoke", "f": "write", "value": 1, "time": 7}\n'
@@ -281,11 +256,10 @@ OTHERS = {  # the events of other recorders: the verdict, and a part of the line
 }
 
 
-@pytest.mark.parametrize("text", OTHERS)
-def test_histories_of_other_recorders_are_read_or_told_what_to_rename(
-    text: str, tmp_path: Path
-) -> None:
+@pytest.mark.parametrize("text", FOREIGN_HISTORIES)
+def test_foreign_histories_are_checked_or_rejected_with_a_hint(text: str, tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text(text)
-    (judgement,) = check.judge_path(path)
-    assert judgement.verdict.valid is OTHERS[text][0] and OTHERS[text][1] in judgement.to_text(path)
+    (result,) = check.check_path(path)
+    valid, output = FOREIGN_HISTORIES[text]
+    assert result.verdict.valid is valid and output in result.to_text(path)

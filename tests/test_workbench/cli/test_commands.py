@@ -1,5 +1,4 @@
-"""The commands as users meet them: exit statuses, the terminal, the files in store/, and faults of
-the machine."""
+"""End-to-end tests of the commands: exit statuses, console output, result files, and I/O errors."""
 
 from __future__ import annotations
 
@@ -15,14 +14,15 @@ import subprocess
 import sys
 import termios
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from test_workbench.support.findings import codes, find, matches, saved_findings
 from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable, started
-from workbench import explain
+from workbench import explain, store
 from workbench.checkers.overall import stats
-from workbench.cli import check, command_line, report
+from workbench.cli import check, flags, report
 from workbench.cli import main as cli
 from workbench.clock import MILLISECOND, SECOND
 from workbench.explain.node_bugs import errors_in_logs
@@ -35,19 +35,18 @@ from workbench.report import html
 from workbench.report.console import GREEN, Console, Progress
 from workbench.report.summary import summary
 from workbench.run.runner import Runner
-from workbench.store import folder as store
+from workbench.store import write_run
 from workbench.store.history import read_history
-from workbench.store.record import write_run
 from workbench.store.roles import State
 from workbench.workloads import check_run
 
 RAFT = ["--bin", str(ROOT / "raft.py"), "--node-count", "1", "--seed", "1"]
 SHORT = ["test", *RAFT, "--simulate", "--rate", "20", "--time-limit", "5"]
 LONG = ["test", *RAFT, "--rate", "100", "--time-limit", "1000"]
-GOOD = "\n\n\nEverything looks good! ヽ(‘ー`)ノ\n"  # noqa: RUF001 (Maelstrom's own)
-BAD = "\n\n\nAnalysis invalid! (ﾉಥ益ಥ）ﾉ ┻━┻\n"  # noqa: RUF001
-# A node whose second reply has a field too much, which the real Maelstrom does not mind.
-CARELESS = """\
+VALID_ENDING = "\n\n\nEverything looks good! ヽ(‘ー`)ノ\n"  # noqa: RUF001 (Maelstrom's own)
+INVALID_ENDING = "\n\n\nAnalysis invalid! (ﾉಥ益ಥ）ﾉ ┻━┻\n"  # noqa: RUF001
+# The second reply has an extra field, which the real Maelstrom tolerates.
+EXTRA_FIELD_NODE = """\
 from node import Node
 node = Node()
 @node.on("generate")
@@ -61,17 +60,17 @@ node.main()
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The working directory of each test."""
+    """Runs each test in its own temporary working directory."""
     monkeypatch.chdir(tmp_path)
     return tmp_path
 
 
-# A run
+# Verdicts and result files
 
 
-def test_a_good_run_has_status_0_and_leaves_its_files(folder: Path) -> None:
+def test_valid_run_exits_with_0_and_writes_its_files(folder: Path) -> None:
     status, out, _ = maelstrom(folder, *SHORT)
-    assert status == 0 and out.endswith(GOOD)
+    assert status == 0 and out.endswith(VALID_ENDING)
     latest = folder / "store" / "latest"
     assert latest.resolve() == (folder / "store" / "lin-kv" / "latest").resolve()
     assert f"The results are in {latest.resolve().relative_to(folder)}" in out
@@ -84,21 +83,21 @@ def test_a_good_run_has_status_0_and_leaves_its_files(folder: Path) -> None:
     assert [op.value for op in read_history(latest / "history.txt")] == [
         op.value for op in read_history(latest)
     ]
-    (judgement,) = check.judge_path(latest)
-    assert judgement.verdict.valid is True
+    (result,) = check.check_path(latest)
+    assert result.verdict.valid is True
 
 
 def test_invalid_run_exits_with_1_and_prints_the_reason_once(folder: Path) -> None:
-    words = ["--node-count", "2", "--time-limit", "20", "--", "--unreplicated"]
-    status, out, _ = maelstrom(folder, *SHORT, *words)
-    assert status == 1 and out.endswith(BAD)
+    args = ["--node-count", "2", "--time-limit", "20", "--", "--unreplicated"]
+    status, out, _ = maelstrom(folder, *SHORT, *args)
+    assert status == 1 and out.endswith(INVALID_ENDING)
     (reason,) = (finding for finding in saved_findings(folder) if finding.operations)
     assert reason.code == "stale-read" and out.count("Stale read") == 1
     assert " :valid?" not in out and "\t:invoke\t" not in out
 
 
-def test_the_log_has_the_output_and_the_results_for_scripts(folder: Path) -> None:
-    """They take the verdict from its last line, and figures such as :msgs-per-op."""
+def test_jepsen_log_contains_the_output_and_the_results(folder: Path) -> None:
+    """Scripts read the verdict from the last line, and grep for statistics like :msgs-per-op."""
     _, out, _ = maelstrom(folder, *SHORT, "--node-count", "2")
     log = (folder / "store" / "latest" / "jepsen.log").read_text()
     assert re.search(r":servers\n? *{[^}]* :msgs-per-op \d", log) and ":servers" not in out
@@ -107,14 +106,14 @@ def test_the_log_has_the_output_and_the_results_for_scripts(folder: Path) -> Non
 
 
 def test_quiet_prints_one_line(folder: Path) -> None:
-    words = "test -w echo --node-count 1 --simulate --time-limit 1 --search 0 --quiet --bin"
+    args = "test -w echo --node-count 1 --simulate --time-limit 1 --search 0 --quiet --bin"
     nodes = ROOT / "tests" / "nodes"
-    assert maelstrom(folder, *words.split(), str(nodes / "echo.py"))[:2] == (0, "valid\n")
-    status, out, _ = maelstrom(folder, *words.split(), str(nodes / "counter.py"))
+    assert maelstrom(folder, *args.split(), str(nodes / "echo.py"))[:2] == (0, "valid\n")
+    status, out, _ = maelstrom(folder, *args.split(), str(nodes / "counter.py"))
     assert status and out.startswith("invalid: ") and out.count("\n") == 1
 
 
-def test_verbose_prints_the_operations_of_a_long_run_and_the_map_of_results(
+def test_verbose_prints_all_operations_and_the_results(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert cli.main([*SHORT, "--time-limit", "20", "-v"]) == 0
@@ -122,31 +121,28 @@ def test_verbose_prints_the_operations_of_a_long_run_and_the_map_of_results(
     assert out.count("\t:invoke\t") > 200 and out.count(" :valid? true}\n") == 1
 
 
-def test_a_test_of_given_operations_is_valid_if_a_right_node_serves_none(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    words = ["test", "--bin", str(ROOT / "raft.py"), "--node-count", "1", "--simulate"]
-    words += ["--time-limit", "2"]
-    assert cli.main([*words, "--operations", "[1.5 0 :read [0 nil]]"]) == 0
-    assert cli.main([*words, "--rate", "0", "--trial"]) == 0
-    assert cli.main([*words, "--rate", "0"]) != 0
+def test_a_trial_can_be_valid_without_an_ok_operation() -> None:
+    args = ["test", "--bin", str(ROOT / "raft.py"), "--node-count", "1", "--simulate"]
+    args += ["--time-limit", "2"]
+    assert cli.main([*args, "--operations", "[1.5 0 :read [0 nil]]"]) == 0
+    assert cli.main([*args, "--rate", "0", "--trial"]) == 0
+    assert cli.main([*args, "--rate", "0"]) != 0
 
 
 @pytest.mark.parametrize("is_strict", [False, True])
 def test_warning_fails_the_run_only_with_strict(
     is_strict: bool, folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    node = runnable(folder / "careless.py", CARELESS)
-    words = ["--bin", str(node), "-w", "unique-ids", *["--strict"] * is_strict]
-    assert cli.main([*SHORT, *words]) == is_strict
+    node = runnable(folder / "extra_field.py", EXTRA_FIELD_NODE)
+    args = ["--bin", str(node), "-w", "unique-ids", *["--strict"] * is_strict]
+    assert cli.main([*SHORT, *args]) == is_strict
     found = saved_findings(folder)
     find(found, "malformed-reply", fields=["at"], severity="reason" if is_strict else "warning")
     assert ("strict-mode" in codes(found)) == is_strict
     assert ("Warning: " in capsys.readouterr().out) != is_strict
 
 
-def test_strict_reports_a_checkers_warning_as_itself(folder: Path) -> None:
+def test_strict_keeps_the_code_of_a_checker_warning(folder: Path) -> None:
     operations = "[0.1 0 :write [0 3]] [0.2 1 :read [0 nil]]"
     argv = [*SHORT, "--node-count", "2", "--operations", operations, "--lenient", "--strict"]
     status, out, _ = maelstrom(folder, *argv, "--", "--unreplicated")
@@ -155,12 +151,10 @@ def test_strict_reports_a_checkers_warning_as_itself(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("is_lenient", [False, True])
-def test_a_lost_write_is_invalid_and_with_lenient_a_visible_warning(
-    is_lenient: bool, folder: Path
-) -> None:
+def test_lenient_downgrades_a_lost_write_to_a_warning(is_lenient: bool, folder: Path) -> None:
     operations = "[0.1 0 :write [0 3]] [0.2 1 :read [0 nil]]"
-    words = [*SHORT, "--node-count", "2", "--operations", operations, *["--lenient"] * is_lenient]
-    status, out, _ = maelstrom(folder, *words, "--", "--unreplicated", MAELSTROM_REPORT="yes")
+    args = [*SHORT, "--node-count", "2", "--operations", operations, *["--lenient"] * is_lenient]
+    status, out, _ = maelstrom(folder, *args, "--", "--unreplicated", MAELSTROM_REPORT="yes")
     badge = re.findall("<h1><b[^>]*>(.*?)</b>", (folder / "store/latest/report.html").read_text())
     if is_lenient:
         assert (status, badge) == (0, ["valid, with 1 safety warning"])
@@ -188,29 +182,27 @@ node.main()
 @pytest.mark.parametrize("mode", ["--simulate", "--search=0"])
 def test_each_node_has_a_data_dir_that_survives_kills(mode: str, folder: Path) -> None:
     program = runnable(folder / "program.py", COUNTS_STARTS)
-    words = ["test", "-w", "echo", "--bin", str(program), mode, "--node-count=2", "--time-limit=1"]
-    environment = {"PYTHONPATH": str(ROOT), "MAELSTROM_DATA_DIR": str(folder)}
-    maelstrom(folder, *words, "--nemesis=kill", "--kill-targets=all", **environment)  # type: ignore[arg-type]
+    args = ["test", "-w", "echo", "--bin", str(program), mode, "--node-count=2", "--time-limit=1"]
+    environment: dict[str, Any] = {"PYTHONPATH": str(ROOT), "MAELSTROM_DATA_DIR": str(folder)}
+    maelstrom(folder, *args, "--nemesis=kill", "--kill-targets=all", **environment)
     for node in ("n0", "n1"):
         log = (folder / f"store/latest/node-logs/{node}.log").read_text()
         starts = (folder / f"store/latest/data/{node}/starts").read_text()
         assert len(starts) == log.count(": start ") > 1
-    maelstrom(folder, *words, **environment)  # type: ignore[arg-type]
+    maelstrom(folder, *args, **environment)
     assert not (folder / "store/latest/data").exists() and not (folder / "starts").exists()
 
 
 @pytest.mark.parametrize("is_in_memory", [False, True])
-def test_raft_py_loses_nothing_in_a_kill_unless_it_is_in_memory(
-    is_in_memory: bool, folder: Path
-) -> None:
-    words = [*SHORT, "--nemesis=kill", "--nemesis-interval=0.5", "--time-limit=20"]
-    status, out, _ = maelstrom(folder, *words, "--", *["--in-memory"] * is_in_memory)
+def test_raft_py_survives_kills_unless_run_in_memory(is_in_memory: bool, folder: Path) -> None:
+    args = [*SHORT, "--nemesis=kill", "--nemesis-interval=0.5", "--time-limit=20"]
+    status, out, _ = maelstrom(folder, *args, "--", *["--in-memory"] * is_in_memory)
     assert status == is_in_memory and "Warning" not in out
     where = "in memory only" if is_in_memory else "data/n0/n0.db"
     assert where in (folder / "store/latest/node-logs/n0.log").read_text()
 
 
-def test_a_series_ends_with_the_first_test_that_is_not_valid(
+def test_a_series_stops_at_the_first_failure(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert cli.main([*SHORT, "--test-count", "2"]) == 0
@@ -226,23 +218,23 @@ def test_rate_0_is_noted(folder: Path) -> None:
     find(saved_findings(folder), "zero-rate")
 
 
-# The end of a run by a signal
+# Interruptions
 
 
-def test_an_explanation_costs_neither_the_verdict_nor_the_history(
+def test_a_failing_explainer_does_not_lose_the_verdict_or_history(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The first explainer has a mistake, and the user presses Ctrl-C during the second one."""
+    """The first explainer raises an exception, and Ctrl-C interrupts the second."""
     explainers = lambda _: [1 // 0], lambda _: signal.raise_signal(signal.SIGINT)
     monkeypatch.setattr(explain, "EXPLAINERS", explainers)
     assert cli.main(SHORT) == 0
     out, stderr = capsys.readouterr()
-    assert out.endswith(GOOD) and len(read_history(Path("store/latest"))) > 100
+    assert out.endswith(VALID_ENDING) and len(read_history(Path("store/latest"))) > 100
     assert stderr.count("\n") == 1 and "internal error at " in stderr
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_ctrl_c_ends_a_series_and_judges_the_recorded_part(
+def test_a_signal_stops_the_series_and_checks_the_partial_history(
     number: signal.Signals, folder: Path
 ) -> None:
     process = started(folder, *LONG, "--test-count", "3")
@@ -250,31 +242,31 @@ def test_ctrl_c_ends_a_series_and_judges_the_recorded_part(
     process.communicate()
     assert process.returncode == 2
     find(saved_findings(folder), "interrupted", case="running", by=number.name)
-    assert len([*(folder / "store" / "lin-kv").iterdir()]) == 2  # one run, and the link to it
+    assert len([*(folder / "store" / "lin-kv").iterdir()]) == 2  # one run, plus `latest`
 
 
 @pytest.mark.parametrize(
-    ("words", "whole", "cut"),
+    ("args", "complete", "interrupted"),
     [
         ([], True, None),
-        (["--availability", "total"], False, None),  # with more time there might have been enough
-        (["--node-count", "2", "--", "--unreplicated"], False, False),  # an anomaly stays one
+        (["--availability", "total"], False, None),  # a full run might have met the target
+        (["--node-count", "2", "--", "--unreplicated"], False, False),  # an anomaly is conclusive
     ],
 )
-def test_a_run_cut_short_is_at_best_unknown(
-    words: list[str], whole: bool, cut: bool | None, folder: Path
+def test_an_interrupted_run_is_never_valid(
+    args: list[str], complete: bool, interrupted: bool | None, folder: Path
 ) -> None:
     (folder / "node-logs").mkdir()
-    run = Record(command_line.parse([*SHORT[1:], *words]), folder)
+    run = Record(flags.parse([*SHORT[1:], *args]), folder)
     Runner(run).run()
-    assert check_run(run).valid is whole
+    assert check_run(run).valid is complete
     run.metadata.interruption = Finding("interrupted")
-    assert check_run(run).valid is cut
+    assert check_run(run).valid is interrupted
 
 
-def test_nodes_end_even_if_the_bench_is_killed(folder: Path) -> None:
+def test_nodes_exit_even_if_the_workbench_is_killed(folder: Path) -> None:
     pipe = folder / "pipe"
-    # Neither the end of stdin nor SIGTERM ends this node. It keeps the pipe open until it ends.
+    # This node ignores EOF on stdin and SIGTERM. It holds the pipe open until it exits.
     node = runnable(
         folder / "node",
         f"#!{sys.executable}\nimport os, signal, sys, time\n"
@@ -284,7 +276,9 @@ def test_nodes_end_even_if_the_bench_is_killed(folder: Path) -> None:
     )
     os.mkfifo(pipe)
     command = [sys.executable, str(ROOT / "maelstrom"), *LONG, "--bin", str(node)]
-    process = subprocess.Popen(command, env=ENVIRONMENT, stdout=-3, stderr=-3)
+    process = subprocess.Popen(
+        command, env=ENVIRONMENT, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    )
     with pipe.open("rb") as reader:
         assert reader.read(5) == b"ready"
         process.kill()
@@ -292,43 +286,45 @@ def test_nodes_end_even_if_the_bench_is_killed(folder: Path) -> None:
         assert reader.read() == b""
 
 
-def test_what_says_nothing_about_the_nodes_is_no_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_signals_and_internal_errors_have_their_own_exit_status(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setitem(cli.COMMANDS, "check", lambda _: signal.raise_signal(signal.SIGTERM))
     assert cli.main(["check"]) == 130
-    monkeypatch.setitem(cli.COMMANDS, "check", lambda _: 1 // 0)  # a bug of the bench
+    monkeypatch.setitem(cli.COMMANDS, "check", lambda _: 1 // 0)
     assert cli.main(["check"]) == 255
 
 
-# Faults of the machine and of the command line
+# I/O and usage errors
 
 
-def test_the_verdict_is_printed_before_the_disk_is_found_to_be_full(folder: Path) -> None:
+def test_the_verdict_is_printed_even_if_the_disk_is_full(folder: Path) -> None:
     status, out, stderr = maelstrom(
         folder,
         *SHORT,
         prepare=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (1000, -1)),
-        PYTHONDONTWRITEBYTECODE="1",  # Python would leave half a file in its cache
+        PYTHONDONTWRITEBYTECODE="1",  # the limit would truncate .pyc files
     )
-    assert status == 255 and out.endswith(GOOD)
+    assert status == 255 and out.endswith(VALID_ENDING)
     assert len(stderr) == 1 and stderr[0].endswith("history.edn: File too large")
 
 
-def test_a_folder_that_cannot_be_made_is_named(folder: Path) -> None:
+def test_failure_to_create_the_run_folder_reports_its_path(folder: Path) -> None:
     (folder / "store").touch()
     status, _, stderr = maelstrom(folder, *SHORT)
     assert status == 255 and len(stderr) == 1
-    assert re.search(rf"{folder}/store/lin-kv.*: cannot make the run's folder", stderr[0])
+    assert re.search(rf"{folder}/store/lin-kv.*: cannot create the run's folder", stderr[0])
 
 
-@pytest.mark.parametrize("words", [SHORT, ["check", "nowhere"], ["test", "--help"]])
-def test_a_full_stdout_is_an_error_in_one_line(words: list[str], folder: Path) -> None:
+@pytest.mark.parametrize("args", [SHORT, ["check", "nowhere"], ["test", "--help"]])
+def test_a_write_error_on_stdout_is_reported_in_one_line(args: list[str], folder: Path) -> None:
     with open("/dev/full", "wb") as full:
-        status, _, stderr = maelstrom(folder, *words, stdout=full)
+        status, _, stderr = maelstrom(folder, *args, stdout=full)
     assert (status, stderr) == (255, ["maelstrom: stdout: No space left on device"])
-    assert words is not SHORT or (folder / "store" / "latest" / "results.edn").exists()
+    assert args is not SHORT or (folder / "store" / "latest" / "results.edn").exists()
 
 
-def test_a_run_ends_when_nobody_reads_its_output(folder: Path) -> None:
+def test_a_broken_pipe_stops_the_run(folder: Path) -> None:
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "wb") as pipe:
@@ -348,46 +344,46 @@ def test_a_terminal_without_utf_8_shows_question_marks(folder: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "why"),
+    ("args", "why"),
     [
-        ("check", "required: path"),
-        ("check --budget many x", "must be a whole number from 1 to 10,000,000,000, not 'many'"),
+        ("check", "required: PATH"),
+        ("check --budget many x", "must be an integer from 1 to 10,000,000,000, not 'many'"),
         ("test --bin x --rate fast", "must be a number from 0 to 10,000,000,000, not 'fast'"),
     ],
 )
-def test_wrong_words_are_no_verdict(words: str, why: str, folder: Path) -> None:
-    status, out, stderr = maelstrom(folder, *words.split())
+def test_usage_errors_exit_with_255(args: str, why: str, folder: Path) -> None:
+    status, out, stderr = maelstrom(folder, *args.split())
     assert (status, out) == (255, "") and why in stderr[-1]
     assert not (folder / "store").exists()
 
 
-def test_a_binary_that_cannot_run_is_no_verdict(folder: Path) -> None:
+def test_a_binary_that_cannot_start_exits_with_255(folder: Path) -> None:
     node = runnable(folder / "node", "#!/no/such/interpreter\n")
     status, out, stderr = maelstrom(folder, *LONG, "--bin", str(node))
     assert (status, stderr) == (255, []) and out.splitlines()[-1].endswith(str(node))
     find(saved_findings(folder), "cannot-start", case="no-interpreter", program=str(node))
 
 
-# The folder of a run
+# The store
 
 
-def test_an_error_names_the_file_and_leaves_no_half_made_link(folder: Path) -> None:
-    run = store.make("echo")
+def test_failure_to_link_reports_the_path_and_cleans_up(folder: Path) -> None:
+    run = store.create_folder("echo")
     (folder / "store" / "latest").mkdir()
     with pytest.raises(OSError, match="directory") as caught:
-        store.link(run)
+        store.link_latest(run)
     assert caught.value.filename == str(folder / "store" / "latest")
     assert {path.name for path in (folder / "store").iterdir()} == {"echo", "latest"}
 
 
-def test_a_small_test_does_not_take_the_place_of_the_latest_one(folder: Path) -> None:
+def test_a_trial_does_not_update_latest(folder: Path) -> None:
     assert cli.main([*SHORT]) == 0
     latest = (folder / "store" / "latest").resolve()
     assert cli.main([*SHORT, "--trial"]) == 0
     assert (folder / "store" / "latest").resolve() == latest
 
 
-def test_the_latest_run_is_found_where_no_link_can_be_made(
+def test_latest_works_without_symlink_support(
     folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def refuse(*_: object) -> None:
@@ -395,18 +391,20 @@ def test_the_latest_run_is_found_where_no_link_can_be_made(
 
     monkeypatch.setattr(Path, "symlink_to", refuse)
     for workload in ("lin-kv", "echo"):
-        run = store.make(workload)
-        write_run(Record(command_line.parse(RAFT), run, [Op(0, "invoke", "echo", "x", 0, 0)]))
-        store.link(run)
+        run = store.create_folder(workload)
+        write_run(Record(flags.parse(RAFT), run, [Op(0, "invoke", "echo", "x", 0, 0)]))
+        store.link_latest(run)
     assert not (folder / "store" / "latest").exists()
-    assert store.find(Path("store/lin-kv/latest/history.edn")).parent.parent.name == "lin-kv"
+    assert (
+        store.resolve_latest(Path("store/lin-kv/latest/history.edn")).parent.parent.name == "lin-kv"
+    )
     assert report.main([]) == 0 and (run / html.FILE_NAME).exists()
     assert check.main(["store/latest"]) == 2
     assert "\tunknown\t" in capsys.readouterr().out
 
 
 def test_similar_errors_in_the_logs_are_reported_once() -> None:
-    logs = store.make("echo") / "node-logs"
+    logs = store.create_folder("echo") / "node-logs"
     (logs / "n0.log").write_text("0.1  I am well\n0.1  no Traceback\n")
     for name in ("n1", "n2"):
         text = f"0.1  Traceback (most recent call last):\n0.1    x\n0.1  KeyError: {name[1]}\n"
@@ -420,21 +418,21 @@ def test_similar_errors_in_the_logs_are_reported_once() -> None:
 # The terminal
 
 
-def on_a_terminal(columns: int, *words: str, **environment: str) -> str:
-    """Returns all that a command writes to a terminal of this width."""
+def on_a_terminal(columns: int, *args: str, **environment: str) -> str:
+    """Runs a command on a pseudo-terminal of this width, and returns its output."""
     ours, theirs = pty.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
-    size = {"COLUMNS": "", "NO_COLOR": "", "TERM": "xterm"}  # empty ones do not count
-    command = [sys.executable, str(ROOT / "maelstrom"), *words]
+    size = {"COLUMNS": "", "NO_COLOR": "", "TERM": "xterm"}  # empty means unset
+    command = [sys.executable, str(ROOT / "maelstrom"), *args]
     process = subprocess.Popen(
         command, env=ENVIRONMENT | size | environment, stdout=theirs, stderr=subprocess.DEVNULL
     )
     os.close(theirs)
     output = b""
     try:
-        while some := os.read(ours, 1 << 16):
-            output += some
-    except OSError:  # the end of a terminal
+        while chunk := os.read(ours, 1 << 16):
+            output += chunk
+    except OSError:  # a pty signals EOF with EIO
         pass
     os.close(ours)
     assert process.wait() == 0
@@ -453,19 +451,19 @@ def test_the_progress_is_one_line_that_fits_the_terminal(columns: int, line: str
     shown = re.findall(r"\r\x1b\[K(\d of 5 s[^\r\n\x1b]*)", out)
     assert any(re.fullmatch(line, text) for text in shown), shown
     assert max(map(len, shown)) < columns
-    assert " of 5 s" not in out[out.index("analyzing") :]  # it is removed in the end
+    assert " of 5 s" not in out[out.index("analyzing") :]  # the line is erased after the run
 
 
-def test_check_shows_that_it_works(tmp_path: Path) -> None:
+def test_check_shows_progress(tmp_path: Path) -> None:
     path = tmp_path / "long.edn"
     pair = "{:process 0, :type :invoke, :f :write, :value 1}\n{:process 0, :type :ok, :f :write}\n"
     path.write_text(pair * 10_000)
     out = on_a_terminal(200, "check", str(path))
-    assert re.search(r"\r\x1b\[Kjudging \S+long\.edn", out)
+    assert re.search(r"\r\x1b\[Kchecking \S+long\.edn", out)
     assert "\tvalid\t10,000 operations\r\n" in out and out.endswith("\r\x1b[K")
 
 
-def test_colours_are_for_terminals_that_want_them(capsys: pytest.CaptureFixture[str]) -> None:
+def test_colour_is_used_only_on_terminals_that_allow_it(capsys: pytest.CaptureFixture[str]) -> None:
     assert f"{GREEN}Everything looks good!" in on_a_terminal(80, *SHORT).replace("\r", "")
     assert GREEN not in on_a_terminal(80, *SHORT, NO_COLOR="1")
     assert "\x1b" not in on_a_terminal(80, *SHORT, TERM="dumb")
@@ -474,7 +472,7 @@ def test_colours_are_for_terminals_that_want_them(capsys: pytest.CaptureFixture[
 
 
 def history(*operations: tuple[str, str, int, int]) -> list[Op]:
-    """Makes a history of operations: f, type, and the times of start and end in ms."""
+    """Builds a history from (f, completion type, start in ms, end in ms) tuples."""
     ops: list[Op] = []
     for process, (f, type, *times) in enumerate(operations):
         for kind, time in zip(("invoke", type), times, strict=True):
@@ -484,7 +482,7 @@ def history(*operations: tuple[str, str, int, int]) -> list[Op]:
 
 def test_the_progress_counts_operations_and_shows_the_latest_median() -> None:
     ops = history(("read", "ok", 0, 900), ("read", "fail", 0, 1), ("read", "info", 0, 1))
-    record = Record(command_line.parse(RAFT), Path(), ops)
+    record = Record(flags.parse(RAFT), Path(), ops)
     progress = Progress(record, Console())
     assert progress.line(SECOND, "") == "1 of 60 s, 3 operations, 33% served, 3.0/s, 900 ms"
     ops += history(("read", "ok", 1900, 1902), ("read", "ok", 1900, 1930), ("read", "ok", 0, 1950))

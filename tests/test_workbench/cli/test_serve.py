@@ -1,4 +1,4 @@
-"""`./maelstrom serve`: all runs, newest first, and nothing outside of store/."""
+"""`./maelstrom serve`: the index page, on-demand reports, and access control."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ HISTORY = """\
 {:type :invoke, :f :read, :value nil, :time 0, :process 0, :index 0}
 {:type :ok, :f :read, :value 1, :time 2000000, :process 0, :index 1}
 """
-RUNS = {  # by folder: the text of results.edn
+RUNS = {  # folder -> results.edn
     "echo/20260101T000000.000Z": "; command: ./maelstrom test --rate '<b>'\n{:valid? true}",
     "lin-kv/20260102T000000.000Z": "{:workload {:valid? true},\n :valid? false}",
     "echo/20260103T000000.000Z": "{:workload\n {:valid? true},\n :valid? :unknown}",
@@ -25,7 +25,7 @@ RUNS = {  # by folder: the text of results.edn
 
 @pytest.fixture
 def port(tmp_path: Path) -> Iterator[int]:
-    """The port of a server of a store with three runs, and a fourth that is under way."""
+    """Serves a store with three finished runs and an unfinished one. Yields the port."""
     (tmp_path / "secret").write_text("secret")
     store = tmp_path / "store"
     for name, results in RUNS.items():
@@ -48,20 +48,20 @@ def get(port: int, path: str, host: str = "localhost") -> tuple[int, str]:
     return response.status, response.read().decode()
 
 
-def test_the_newest_run_comes_first_with_its_verdict_and_options(port: int) -> None:
+def test_the_index_lists_runs_newest_first(port: int) -> None:
     status, text = get(port, "/")
     assert status == 200
     assert re.findall(r"<b>(\w+)</b>", text) == ["unfinished", "unknown", "invalid", "valid"]
     assert "--rate &#x27;&lt;b&gt;&#x27;" in text
 
 
-def test_latest_leads_to_the_newest_run_without_a_link(port: int, tmp_path: Path) -> None:
+def test_latest_resolves_without_a_symlink(port: int, tmp_path: Path) -> None:
     (tmp_path / "store" / "latest").unlink()
     status, text = get(port, "/latest/report.html")
     assert status == 200 and "2026-01-03" in text
 
 
-def test_a_run_gets_its_page_when_it_is_opened(port: int, tmp_path: Path) -> None:
+def test_a_missing_report_is_generated_on_request(port: int, tmp_path: Path) -> None:
     page = "/lin-kv/20260102T000000.000Z/report.html"
     assert f'href="{page}"' in get(port, "/")[1]
     status, text = get(port, page)
@@ -71,23 +71,23 @@ def test_a_run_gets_its_page_when_it_is_opened(port: int, tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("path", ["/../secret", "/%2e%2e/secret", "/out/secret", "/out/", "/%00"])
-def test_paths_outside_of_the_store_are_refused(port: int, path: str) -> None:
+def test_paths_outside_the_store_are_rejected(port: int, path: str) -> None:
     status, text = get(port, path)
     assert status == 404 and "secret" not in text
 
 
-def test_another_site_cannot_read_the_store_under_its_own_name(port: int) -> None:
+def test_a_foreign_host_header_is_rejected(port: int) -> None:
     assert get(port, "/", host="example.com")[0] == 403
     assert get(port, "/", host=f"127.0.0.1:{port}")[0] == 200
 
 
-def test_a_host_that_was_asked_for_serves_under_any_name(port: int, tmp_path: Path) -> None:
+def test_any_host_header_is_accepted_on_a_public_address(port: int, tmp_path: Path) -> None:
     with serve.server(tmp_path / "store", 0, "0.0.0.0") as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         assert get(server.server_port, "/", host="laptop.example")[0] == 200
         server.shutdown()
 
 
-def test_a_port_in_use_is_an_error_with_advice(port: int, tmp_path: Path) -> None:
+def test_a_port_in_use_suggests_another(port: int, tmp_path: Path) -> None:
     with pytest.raises(OSError, match="try another --port"):
         serve.server(tmp_path, port)

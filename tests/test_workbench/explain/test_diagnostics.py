@@ -10,7 +10,7 @@ import pytest
 from test_workbench.support.findings import codes, find, matches
 from test_workbench.support.simulated import ECHO, findings, simulate
 from test_workbench.support.terminal import ROOT
-from workbench.cli import command_line
+from workbench.cli import flags
 from workbench.clock import SECOND
 from workbench.explain import explain, node_bugs, outcomes, timeouts
 from workbench.model import journal
@@ -41,7 +41,7 @@ def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
         Envelope(2, "c9", "n0", 10, "cas", texts[2], [], 5, lost=lost),
     ]
     late = RequestTimeout(SECOND, 2, {"n0": Pipes()})
-    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
+    given = flags.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
     metadata = Metadata(unanswered=[late], violation=Finding("invalid-json"))
     run = Record(given, tmp_path, [], Journal(sorted(sent, key=by_time)), metadata)
     assert not [*timeouts.unanswered_requests(run)]
@@ -50,7 +50,7 @@ def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
 def test_unread_stdin_is_reported_with_the_time_of_the_last_read(tmp_path: Path) -> None:
     request = Envelope(0, "c9", "n0", 3 * SECOND, "cas", '{"msg_id": 5}', [3 * SECOND], 5)
     timeout = RequestTimeout(4 * SECOND, 0, {"n0": Pipes(unread_since=2 * SECOND)})
-    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
+    given = flags.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
     metadata = Metadata(unanswered=[timeout], interruption=Finding("interrupted"))
     (finding,) = timeouts.unanswered_requests(
         Record(given, tmp_path, [], Journal([request]), metadata)
@@ -119,7 +119,7 @@ def test_findings_are_sorted_by_severity(tmp_path: Path) -> None:
     live = [Finding("late-reply-after-pause", "note"), Finding("malformed-reply", "warning")]
     few = keyed({"valid?": False, "ok-fraction": 0.5})
     results = keyed({"valid?": False, "availability": few})
-    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
+    given = flags.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
     metadata = Metadata(live_findings=live, checker_findings=checked, clients=["c1", "c2"] * 2)
     explanation = explain(Record(given, tmp_path, ops, metadata=metadata, results=results))
     assert codes(explanation)[:5] == [
@@ -139,7 +139,7 @@ def test_a_flood_of_messages_is_the_cause_if_requests_time_out(
     sent = [Envelope(id, "n0", "n1", id, "add", f'{{"add": {id}}}') for id in range(10)]
     net = keyed({"servers": keyed({"msgs-per-op": a_second / 10})})
     results = keyed({"valid?": False, "stats": keyed({"count": 20}), "net": net})
-    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
+    given = flags.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
     metadata = Metadata(unanswered=[RequestTimeout(SECOND, 2, {})], end=2 * SECOND)
     storms = [
         *node_bugs.message_storm(Record(given, tmp_path, [], Journal(sent), metadata, results))
@@ -160,7 +160,7 @@ def test_endlessly_repeated_message_is_a_storm(
     ]
     net = keyed({"servers": keyed({"msgs-per-op": a_second * 2.0})})
     results = keyed({"stats": keyed({"count": 10}), "net": net})
-    given = command_line.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
+    given = flags.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
     storms = [*node_bugs.message_storm(Record(given, tmp_path, [], Journal(sent), results=results))]
     assert bool(storms) is is_endless
     assert not storms or matches(storms[0], "message-storm", nodes=["n0", "n1"], times=5000)
@@ -189,7 +189,7 @@ def echo(msg):
 
 
 def test_who_reads_a_record_while_the_test_runs_sees_what_is_new(tmp_path: Path) -> None:
-    record = Record(command_line.parse(["--bin", str(ROOT / "raft.py")]), tmp_path)
+    record = Record(flags.parse(["--bin", str(ROOT / "raft.py")]), tmp_path)
     for id in range(3):
         asked = {"id": id, "src": "c1", "dest": "n1", "body": {"type": "read", "msg_id": id}}
         record.journal.log("send", asked, id * SECOND)

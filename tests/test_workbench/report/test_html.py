@@ -25,8 +25,8 @@ from workbench.report import html
 from workbench.report.diagnostics import render, rendered
 from workbench.report.html.diagram import diagram
 from workbench.report.summary import results_map
+from workbench.store import METADATA_FILE, read_run, write_results, write_run
 from workbench.store.history import to_edn
-from workbench.store.record import METADATA_FILE, read_run, write_results, write_run
 
 SECOND = 1_000_000_000
 MILLISECOND = SECOND // 1000
@@ -159,7 +159,7 @@ def test_a_history_that_is_cut_off_is_shown_up_to_there(tmp_path: Path) -> None:
 
 
 def test_only_the_folder_of_a_run_gets_a_page(tmp_path: Path) -> None:
-    with pytest.raises(FileNotFoundError, match="not the folder of a run"):
+    with pytest.raises(FileNotFoundError, match="not a run's folder"):
         html.write(tmp_path)
     assert not [*tmp_path.iterdir()]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from test_workbench.support.terminal import ROOT
-from workbench.cli import command_line
+from workbench.cli import flags
 from workbench.clock import MILLISECOND
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
@@ -25,7 +25,7 @@ Message = tuple[str, str, int, int, dict[str, Any], str]
 
 
 def parsed(command: str) -> Options:
-    return command_line.parse([*command.split(), "--bin", f"{ROOT}/raft.py", "--node-count", "5"])
+    return flags.parse([*command.split(), "--bin", f"{ROOT}/raft.py", "--node-count", "5"])
 
 
 def journal(*sent: Message) -> list[Envelope]:

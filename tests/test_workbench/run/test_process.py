@@ -17,7 +17,7 @@ import pytest
 from test_workbench.support.findings import codes, find, matches, saved_findings
 from test_workbench.support.simulated import findings, problems, simulate
 from test_workbench.support.terminal import ROOT, runnable, started
-from workbench.cli.command_line import parse
+from workbench.cli.flags import parse
 from workbench.clock import SECOND
 from workbench.model.finding import Code, Finding
 from workbench.model.record import Pipes, Record

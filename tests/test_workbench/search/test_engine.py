@@ -16,7 +16,7 @@ import pytest
 
 from test_workbench.support.simulated import ECHO, simulate
 from test_workbench.support.terminal import ROOT
-from workbench.cli import command_line
+from workbench.cli import flags
 from workbench.model import schedule
 from workbench.model.options import Options, to_argv
 from workbench.model.schedule import ScheduledOp
@@ -47,10 +47,10 @@ CORRECT_NODES = {
 }
 
 
-def options_for(node: str, flags: str, *node_args: str) -> Options:
+def options_for(node: str, args: str, *node_args: str) -> Options:
     """Returns a simulated five-node test of an example node."""
-    command = f"{flags} --bin {ROOT}/tests/nodes/{node}.py --node-count 5 --simulate --seed 1"
-    return command_line.parse([*shlex.split(command), "--", *node_args])
+    command = f"{args} --bin {ROOT}/tests/nodes/{node}.py --node-count 5 --simulate --seed 1"
+    return flags.parse([*shlex.split(command), "--", *node_args])
 
 
 BROADCAST = options_for("broadcast", CORRECT_NODES["broadcast"])
@@ -104,7 +104,7 @@ def test_trials_round_trip_through_the_command_line() -> None:
     rng = Random(1)
     for _ in range(50):
         trial = generate(BROADCAST, rng)
-        parsed = command_line.parse(to_argv(trial))
+        parsed = flags.parse(to_argv(trial))
         assert replace(parsed, command=(), notes=()) == replace(trial, command=())
 
 
@@ -218,7 +218,7 @@ def test_a_lost_message_shrinks_to_a_few_lines(search: Search, tmp_path: Path) -
     assert example and len(example.trace) <= 10
     assert any("gossip" in line.text and "partition" in line.text for line in example.trace)
 
-    rerun = run_trial(command_line.parse(to_argv(example.options)), tmp_path / "rerun")
+    rerun = run_trial(flags.parse(to_argv(example.options)), tmp_path / "rerun")
     assert rerun and rerun.trace == example.trace
 
 

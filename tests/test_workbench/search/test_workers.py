@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from test_workbench.support.terminal import ROOT
-from workbench.cli import command_line
+from workbench.cli import flags
 from workbench.search import workers
 from workbench.search.workers import SharingDetector, shared_path_argument
 
@@ -47,5 +47,5 @@ def test_nothing_is_detected_without_proc(tmp_path: Path, monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize(("path", "is_shared"), [("/var/log/node", True), ("{run}/node", False)])
 def test_a_path_argument_is_shared_unless_it_is_inside_the_run(path: str, is_shared: bool) -> None:
-    options = command_line.parse(["--bin", str(ROOT / "raft.py"), "--", "--log", path])
+    options = flags.parse(["--bin", str(ROOT / "raft.py"), "--", "--log", path])
     assert shared_path_argument(options) == (path if is_shared else None)

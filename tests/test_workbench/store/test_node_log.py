@@ -1,4 +1,4 @@
-"""The nodes' logs: each line has the run's time, and each start and kill its mark."""
+"""Node logs: timestamps, and marks for starts and kills."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from pathlib import Path
 from test_workbench.support.simulated import ECHO, simulate
 from workbench.store import node_log
 
-TALKS = 'print("early", file=sys.stderr)' + ECHO
+LOGGING_NODE = 'print("early", file=sys.stderr)' + ECHO
 
 
-def test_lines_have_the_time_since_the_start(tmp_path: Path) -> None:
-    words = "--node-count 2 --nemesis kill --kill-targets all --nemesis-interval 1000"
-    simulate(tmp_path, TALKS, f"-w echo --time-limit 5 {words}")
+def test_lines_are_timestamped_and_restarts_are_marked(tmp_path: Path) -> None:
+    args = "--node-count 2 --nemesis kill --kill-targets all --nemesis-interval 1000"
+    simulate(tmp_path, LOGGING_NODE, f"-w echo --time-limit 5 {args}")
     (log,) = tmp_path.glob("*/node-logs/n1.log")
     lines = log.read_bytes().splitlines()
     assert lines[:2] == [b"  0.000000  --- n1: start 1", b"  0.000000  early"]
@@ -23,7 +23,7 @@ def test_lines_have_the_time_since_the_start(tmp_path: Path) -> None:
     assert marks == ["start 1", "killed", "start 2"]
 
 
-def test_a_log_is_read_with_its_times(tmp_path: Path) -> None:
+def test_read_parses_timestamps(tmp_path: Path) -> None:
     log = tmp_path / "n0.log"
     log.write_text("  0.000  --- n0: start 1\n  0.125  9.999  a number\n  0.041  said \nbare\n")
     assert [*node_log.read(log)] == [

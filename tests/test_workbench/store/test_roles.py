@@ -1,4 +1,4 @@
-"""The roles of nodes over time, from their own lines and the nemesis's notes."""
+"""Reconstructing a node's roles from its log."""
 
 from __future__ import annotations
 
@@ -12,37 +12,37 @@ from workbench.store import roles
 FOLLOWS, LEADS = "n1 term 1: follower of n0", "n1 term 2: leader, elected by n0"
 START, KILL = "--- n1: start 1", "--- n1: killed"
 SPANS = {
-    "a node has the role that it told last": (
+    "the latest logged role applies": (
         f"-0.1  {START}\n0.0  {FOLLOWS}\n3.0  {LEADS}\n",
         "follower 3 leader",
     ),
-    "it is silent until it tells one": (f"-0.1  {START}\n3.0  {LEADS}\n", "silent 3 leader"),
-    "a killed node is down, and silent when it has started": (
+    "silent until the first role": (f"-0.1  {START}\n3.0  {LEADS}\n", "silent 3 leader"),
+    "down after a kill, silent after the restart": (
         f"0.0  {FOLLOWS}\n1.0  {KILL}\n2.0  {START}\n",
         "follower 1 down 2 silent",
     ),
-    "the lines of others say nothing": (
+    "lines about other nodes are ignored": (
         f"0.0  {FOLLOWS}\n3.0  {LEADS.replace('n1', 'n2')}\n",
         "follower",
     ),
-    "after a pause it has its last role again": (
+    "resuming restores the latest role": (
         f"0.0  {FOLLOWS}\n1.0  --- n1: paused\n1.5  {LEADS}\n2.0  --- n1: resumed\n",
         "follower 1 paused 2 leader",
     ),
-    "the tutorial's Raft has a form of its own": (
+    "the tutorial's log format": (
         "0.0  Became follower for term 1\n3.0  2026/12/22 Became leader for term 2\n",
         "follower 3 leader",
     ),
-    "a dead node cannot pause": (
+    "pausing a dead node has no effect": (
         f"0.0  {KILL}\n1.0  --- n1: paused\n2.0  --- n1: resumed\n",
         "down",
     ),
 }
 
 
-@pytest.mark.parametrize("rule", SPANS)
-def test_spans_of_roles(rule: str, tmp_path: Path) -> None:
-    text, expected = SPANS[rule]
+@pytest.mark.parametrize("name", SPANS)
+def test_role_spans(name: str, tmp_path: Path) -> None:
+    text, expected = SPANS[name]
     log = tmp_path / "n1.log"
     log.write_text(text)
     spans = roles.spans(log, 10 * SECOND)

@@ -1,4 +1,4 @@
-"""Failures on stderr: the error, and the innermost line that the user wrote."""
+"""Extracting the error and the user's innermost frame from stack traces in various languages."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from workbench.store.tracebacks import NODE_PY, failures
 
-FAILURES = {  # lines on stderr: the error and its place
+FAILURES = {  # stderr -> (error, location)
     f"""\
 Traceback (most recent call last):
   File "{NODE_PY}", line 340, in _serve
@@ -125,7 +125,7 @@ KeyError: 'x'""": ("KeyError: 'x'", "/home/me/add.py:7"),
 
 
 @pytest.mark.parametrize("text", FAILURES)
-def test_a_failure_is_found_between_other_lines(text: str) -> None:
-    wanted = FAILURES[text]
+def test_finds_a_stack_trace_among_other_output(text: str) -> None:
+    expected = FAILURES[text]
     detected = [*failures(["n0 term 1: follower", *text.split("\n"), "n0 goes on", ""])]
-    assert detected == ([wanted] if wanted else [])
+    assert detected == ([expected] if expected else [])

@@ -11,13 +11,13 @@ MISMATCH = [Keyword("precondition-failed"), "expected 3, but had 2"]
 
 
 def written(folder: Path, text: str | bytes) -> Path:
-    path = folder / "given"
+    path = folder / "history"
     path.write_bytes(text if isinstance(text, bytes) else text.encode())
     return path
 
 
 def events(*rows: tuple[object, ...]) -> list[Op]:
-    """Events of process, type, f and value, a second after another."""
+    """Builds events, one second apart, from (process, type, f, value[, error]) tuples."""
     return [
         Op(process, type, f, value, index * 10**9, index, *error)  # type: ignore[arg-type]
         for index, (process, type, f, value, *error) in enumerate(rows)

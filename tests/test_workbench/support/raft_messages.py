@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from test_workbench.support.terminal import ROOT
-from workbench.cli import command_line
+from workbench.cli import flags
 from workbench.clock import MILLISECOND
 from workbench.model.edn import Keyword
 from workbench.model.finding import Code
@@ -92,7 +92,7 @@ def recorded(*exchange: Message) -> Record:
         messages.append(Envelope(len(messages), src, dest, 2 * time * STEP, *what, *more))
     nodes = "5" if any(src == "n4" for src, *_ in exchange) else "3"
     args = ["--bin", str(ROOT / "raft.py"), "--node-count", nodes]
-    return Record(command_line.parse(args), Path(), history, Journal(messages))
+    return Record(flags.parse(args), Path(), history, Journal(messages))
 
 
 # n1 wins term 1 and replicates entries 1 and 2 to n2. Then n0 wins term 2.

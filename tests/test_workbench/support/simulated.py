@@ -1,4 +1,4 @@
-"""Runs tests of the bench in virtual time, on small nodes whose programs are in the tests."""
+"""Runs simulated tests in-process, usually on a small node that the test defines inline."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 from test_workbench.support.findings import RENDERING_FAILED
 from test_workbench.support.terminal import runnable
-from workbench.cli import command_line
+from workbench.cli import flags
 from workbench.explain import explain
 from workbench.model.finding import Finding
 from workbench.model.history import Op
@@ -32,23 +32,23 @@ def echo(msg):
 """
 
 
-def simulate(folder: Path, program: Path | str, words: str) -> Record:
-    """Runs `./maelstrom test` with these words on one node, unless they have a --node-count.
+def simulate(folder: Path, program: Path | str, args: str) -> Record:
+    """Runs a test with these arguments, without checking it. The default is a single node.
 
-    `program` is a node's path, or the lines that a program has between its Node() and main().
+    `program` is either a path, or source code to insert between `node = Node()` and `node.main()`.
     """
     folder = Path(tempfile.mkdtemp(dir=folder))
     (folder / "node-logs").mkdir()
     if isinstance(program, str):
         program = runnable(folder / "program.py", NODE.format(program))
-    command = f"--bin {shlex.quote(str(program))} --simulate --seed 1 --node-count 1 {words}"
-    record = Record(command_line.parse(shlex.split(command)), folder)
+    command = f"--bin {shlex.quote(str(program))} --simulate --seed 1 --node-count 1 {args}"
+    record = Record(flags.parse(shlex.split(command)), folder)
     Runner(record).run()
     return record
 
 
 def ends(run: Record) -> list[Op]:
-    """The completions of the clients' operations."""
+    """Returns the completions of client operations."""
     return [op for op in run.history if op.process != "nemesis" and op.type != "invoke"]
 
 

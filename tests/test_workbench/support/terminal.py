@@ -1,4 +1,4 @@
-"""Runs `./maelstrom` as a user does, for the tests."""
+"""Runs `./maelstrom` in a subprocess, as a user would."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from typing import IO
 
 ROOT = Path(__file__).resolve().parents[3]
 ENVIRONMENT = {**os.environ, "MAELSTROM": "workbench"}
-ENVIRONMENT.pop("PYTHONUNBUFFERED", None)  # the harder case: the last flush may fail
-ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)  # else each command compiles the whole bench
+ENVIRONMENT.pop("PYTHONUNBUFFERED", None)  # buffered output is harder: the last flush can fail
+ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)  # avoid recompiling for every command
 
 
 def maelstrom(
     folder: Path,
-    *words: str,
+    *args: str,
     stdout: int | IO[bytes] = subprocess.PIPE,
     prepare: Callable[[], object] | None = None,
     **environment: str,
 ) -> tuple[int, str, list[str]]:
-    """Runs a command in a folder.
+    """Runs a command in `folder`. `prepare` runs in the child process before the command starts.
 
-    Returns the exit status, stdout, and the lines on stderr without that of the launcher.
+    Returns the exit status, stdout, and the lines of stderr other than the launcher's note.
     """
     done = subprocess.run(
-        [sys.executable, str(ROOT / "maelstrom"), *words],
+        [sys.executable, str(ROOT / "maelstrom"), *args],
         cwd=folder,
         env=ENVIRONMENT | environment,
         stdout=stdout,
@@ -40,23 +40,23 @@ def maelstrom(
     return done.returncode, (done.stdout or b"").decode(errors="replace"), rest
 
 
-def started(folder: Path, *words: str) -> subprocess.Popen[str]:
-    """Starts the bench, and returns when an operation was ok."""
-    bench = subprocess.Popen(
-        [sys.executable, "-u", str(ROOT / "maelstrom"), *words, "-v"],
+def started(folder: Path, *args: str) -> subprocess.Popen[str]:
+    """Starts a test, and returns its process once the first operation has succeeded."""
+    process = subprocess.Popen(
+        [sys.executable, "-u", str(ROOT / "maelstrom"), *args, "-v"],
         cwd=folder,
         env=ENVIRONMENT,
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
         text=True,
     )
-    assert bench.stdout
-    assert any("\t:ok\t" in line for line in bench.stdout)
-    return bench
+    assert process.stdout
+    assert any("\t:ok\t" in line for line in process.stdout)
+    return process
 
 
 def runnable(path: Path, text: str) -> Path:
-    """Writes a program that can be run."""
+    """Writes an executable file and returns its path."""
     path.write_text(text)
     path.chmod(0o755)
     return path

@@ -1,1 +1,5 @@
-"""The commands of `./maelstrom`, and their flags."""
+"""The `./maelstrom` command line.
+
+`main.py` dispatches to one module per command: `test.py`, `check.py`, `report.py` and `serve.py`.
+`flags.py` defines the flags of `test`; the other commands have only a few and define their own.
+"""

@@ -1,41 +1,21 @@
-"""`./maelstrom check PATH...`: judges recorded histories, each by the checker of its workload.
-
-A path is the folder of a run, or a file: EDN (one map of an event a line, one vector of such maps,
-or one vector a line, each a history), JSON of the same forms, columns as in history.txt, or a log
-of Jepsen's. Gzipped files are unpacked. A run's folder or the operations tell the workload.
-
-Operations are those of the workloads: `./maelstrom test -w lin-kv --help` and so on. If there
-are several registers or sets, the value is [key value], or each operation has a field `key`.
-The final reads of a counter have the field `:final? true`. For example, this is invalid:
-
-    {:process 0, :type :invoke, :f :write, :value 1}
-    {:process 0, :type :ok, :f :write, :value 1}
-    {:process 1, :type :invoke, :f :read, :value nil}
-    {:process 1, :type :ok, :f :read, :value 2}
-
-`:ok` means that the operation happened, `:fail` that it did not, `:info` that nobody knows.
-"""
+"""`./maelstrom check`: checks recorded histories, whether ours or another tool's."""
 
 from __future__ import annotations
 
 import argparse
 import json
-import shlex
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+from workbench import store
 from workbench.checkers.elle.consistency_models import model_name
-from workbench.checkers.linearizable import Assumptions, first_values
-from workbench.cli.arguments import Parser, count, models
-from workbench.cli.flags import LENIENT_HELP
+from workbench.cli.flags import LENIENT_HELP, Parser, comma_list, consistency_models, count
 from workbench.model import edn
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
-from workbench.model.history import HistoryError, Op, by_key, clients, operations
+from workbench.model.history import HistoryError, Op, clients, operations
 from workbench.model.options import (
     CAS_MISMATCH,
     CAS_NO_EFFECT,
@@ -48,6 +28,7 @@ from workbench.model.verdict import (
     UNKNOWN,
     VALID,
     VERDICT_WORDS,
+    Results,
     Verdict,
     get,
     invalid_parts,
@@ -56,82 +37,96 @@ from workbench.model.verdict import (
 )
 from workbench.report.console import Console
 from workbench.report.diagnostics import render
-from workbench.store import folder as store
 from workbench.store.history import Recording, histories
 from workbench.workloads import WORKLOADS, check_history, matching_workloads
 
-MAX_INITIAL_VALUES_TRIED = 5  # as the first value of a register, for an invalid history
-RECHECK_BUDGET = 100_000  # configurations for each further check; most valid histories need fewer
-FAILED_CAS_MEANINGS = {  # by value of --failed-cas
-    CAS_NO_EFFECT: "a cas that failed without an error says only that it had no effect",
-    CAS_MISMATCH: "a cas that failed without an error found another value",
-}
-EPILOG = """\
-For each history a line is printed: path (with :LINE in a file of several histories), verdict,
-reason. With --json the line is an object: path, line (null for a file of one history), valid (true,
-false or "unknown"), anomalies (sorted names), why and warnings (messages). The anomalies are
-nonlinearizable (lin-kv), errors (echo and the counters), duplicated (unique-ids), lost (broadcast
-and g-set), the error types that make a history invalid (kafka), and the anomaly types of Elle
-(transactions). Exit status: 0 all are valid, 1 one is invalid, 2 one is unknown.
+DESCRIPTION = """\
+Checks recorded histories. Each PATH is a run's folder or a file, optionally gzipped:
+
+  - EDN or JSON: one event per line, one vector of events, or one history per line
+  - columns, as in history.txt
+  - a Jepsen log
+
+List events in the order in which they happened. :ok means that the operation took
+effect, :fail that it did not, and :info that its outcome is unknown. For example,
+this history is invalid:
+
+    {:process 0, :type :invoke, :f :write, :value 1}
+    {:process 0, :type :ok, :f :write, :value 1}
+    {:process 1, :type :invoke, :f :read, :value nil}
+    {:process 1, :type :ok, :f :read, :value 2}
+
+The workload is taken from the run's folder or inferred from the operations; see
+`./maelstrom test -w WORKLOAD --help` for those. With several registers or sets, use
+[key value] as the value, or give each operation a :key. Mark a counter's final reads
+with `:final? true`.
 """
+EPILOG = """\
+Prints the path, verdict and reason for each history, separated by tabs. The exit status
+is 1 if any history is invalid, otherwise 2 if any is unknown, and 0 if all are valid.
+
+With --json, each line is an object with these fields:
+
+  path, line     the history's location; line is null if the file has only one history
+  valid          true, false or "unknown"
+  anomalies      sorted names: nonlinearizable (lin-kv), errors (echo, counters),
+                 duplicated (unique-ids), lost (broadcast, g-set), Jepsen's error types
+                 (kafka), or Elle's anomaly types (transactions)
+  why, warnings  lists of messages
+"""
+EXIT_STATUS = {True: 0, False: 1, None: 2}
 
 
 @dataclass(frozen=True)
 class CheckOptions:
-    """The options of `check`. Each has a default that depends on the history."""
+    """The flags of `check`. An empty value means that it is derived from the history or its run."""
 
-    workload: str = ""  # "" for the one that the folder names, or else DEFAULT_WORKLOAD
-    failed_cas: str = ""  # "" for the meaning that is usual in the history's form
-    initial: Any = None  # a register's first value; None for an absent key
-    budget: int = DEFAULT_BUDGET  # configurations for each key of lin-kv
-    models: tuple[str, ...] = ()  # consistency models; () for those of the run's command
+    workload: str = ""
+    failed_cas: str = ""
+    initial: Any = None
+    budget: int = DEFAULT_BUDGET
+    consistency_models: tuple[str, ...] = ()
     lenient: bool = False
 
     def settings(self, recording: Recording) -> Settings:
-        """Returns the settings for a history. A run's command names its consistency models.
-
-        The clients behind Jepsen's undated logs of etcd fail a cas only for a mismatch. In other
-        histories any cas that had no effect may have failed, as Knossos assumes
-        (knossos.history/complete).
-        """
-        usual_meaning = CAS_MISMATCH if recording.is_undated_log else CAS_NO_EFFECT
-        models_text = store.option(recording.path.parent, "--consistency-models")
-        recorded_models = models(models_text) if models_text else Settings.consistency_models
+        """Returns the checker's settings, falling back on the command that produced the run."""
+        folder = recording.path.parent
+        recorded = store.recorded_option(folder, "--consistency-models")
+        models = consistency_models(recorded) if recorded else Settings.consistency_models
+        # The clients in Jepsen's old etcd tests, whose logs are undated, fail a cas only on a
+        # mismatch. Elsewhere a failed cas just had no effect (knossos.history/complete).
+        failed_cas = CAS_MISMATCH if recording.is_undated_log else CAS_NO_EFFECT
         return Settings(
-            consistency_models=self.models or recorded_models,
+            consistency_models=self.consistency_models or models,
             budget=self.budget,
-            lenient=self.lenient or "--lenient" in store.command(recording.path.parent).split(),
+            lenient=self.lenient or "--lenient" in store.recorded_command(folder).split(),
             initial_value=self.initial,
-            failed_cas=self.failed_cas or usual_meaning,
+            failed_cas=self.failed_cas or failed_cas,
         )
 
 
 @dataclass(frozen=True)
-class Judgement:
-    """The verdict on a history of a path."""
+class CheckResult:
+    """The result of checking one history."""
 
-    line: int | None  # the history's line in its file, from 1; None for a file of one history
+    line: int | None  # 1-based; None if the file has only one history
     verdict: Verdict
-    summary: str = ""  # the size of a judged history
-    notes: Sequence[str] = field(default_factory=list)  # conditions of the verdict
     history: list[Op] = field(default_factory=list)
-
-    def _texts(self, findings: Sequence[Finding], label: bool = True) -> list[str]:
-        no_options: Any = None
-        record = Record(no_options, Path(), self.history)
-        return [render(finding, record, label) for finding in findings]
+    notes: Sequence[str] = ()  # caveats about the verdict
 
     def to_text(self, path: Path) -> str:
-        """Returns a line with the reason and the notes. Further lines and warnings are indented."""
-        name = f"{path}:{self.line}" if self.line else str(path)
-        reasons = self._texts(self.verdict.reasons)
-        headline = self.summary if self.verdict.valid else "\n".join(reasons)
-        text = "\n".join(["; ".join([headline, *self.notes]), *self._texts(self.verdict.warnings)])
-        indented_text = "\n    ".join(line.strip() for line in text.splitlines())
-        return "\t".join([name, VERDICT_WORDS[self.verdict.valid], indented_text])
+        """Formats the result as a tab-separated line, followed by indented details."""
+        if self.verdict.valid:
+            size = len(operations(clients(self.history)))
+            headline = "1 operation" if size == 1 else f"{size:,} operations"
+        else:
+            headline = "\n".join(self._render(self.verdict.reasons))
+        text = "\n".join(["; ".join([headline, *self.notes]), *self._render(self.verdict.warnings)])
+        indented = "\n    ".join(line.strip() for line in text.splitlines())
+        location = f"{path}:{self.line}" if self.line else str(path)
+        return "\t".join([location, VERDICT_WORDS[self.verdict.valid], indented])
 
     def to_json(self, path: Path) -> str:
-        """Returns the line of --json."""
         valid = self.verdict.valid
         return json.dumps(
             {
@@ -139,221 +134,21 @@ class Judgement:
                 "line": self.line,
                 "valid": UNKNOWN.name if valid is None else valid,
                 "anomalies": self.verdict.anomalies,
-                "why": [*self._texts(self.verdict.reasons), *self.notes],
-                "warnings": self._texts(self.verdict.warnings, label=False),
+                "why": [*self._render(self.verdict.reasons), *self.notes],
+                "warnings": self._render(self.verdict.warnings, label=False),
             },
             ensure_ascii=False,
         )
 
-
-def judge_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[Judgement]:
-    """Yields the verdict on each history of a path.
-
-    The folder of a run names its workload. The history of a folder that does not, or of a file, is
-    one of `options.workload`, or else of the workload that has its operations. For the folder of a
-    run, the other results in its results.edn count too.
-    """
-    folder = path if path.is_dir() else path.parent
-    run_workload = store.workload(folder, WORKLOADS)
-    name = options.workload or run_workload
-    if path.is_dir() and run_workload:
-        name = run_workload
-    try:
-        recordings = histories(path)
-    except HistoryError as error:
-        yield Judgement(None, _uncheckable(str(error)))
-        return
-    results = _results(folder)
-    interruption = get(results, "cut-short")
-    cut_short = bool(interruption) and not get(interruption, "history-complete?")
-    for recording in recordings:
-        try:
-            judgement = _judgement(recording, name, options.settings(recording), cut_short)
-        except HistoryError as error:
-            judgement = Judgement(recording.line, _uncheckable(str(error)))
-        if path.is_dir() and judgement.verdict.valid is not False:
-            judgement = _with_results(results, judgement)
-        yield judgement
-
-
-def _judgement(recording: Recording, name: str, settings: Settings, cut_short: bool) -> Judgement:
-    ops = recording.ops()
-    if not name and DEFAULT_WORKLOAD not in (names := matching_workloads(ops)):
-        if not names:
-            known_kinds = [op.f for op in clients(ops) if matching_workloads([op])]
-            unknown_kinds = {op.f: None for op in clients(ops) if op.f not in known_kinds}
-            if unknown_kinds:
-                raise HistoryError(f"no workload has the operation {' or '.join(unknown_kinds)}")
-            kinds = ", ".join(dict.fromkeys(known_kinds))
-            raise HistoryError(f"no workload has all these operations: {kinds}")
-        if len(names) != 1:
-            raise HistoryError(f"name its workload: -w {' or '.join(names)}")
-        (name,) = names
-    name = name or DEFAULT_WORKLOAD
-    if name not in WORKLOADS:
-        raise HistoryError(f"there is no checker for the workload {name}")
-    count = len(operations(clients(ops)))
-    summary = "1 operation" if count == 1 else f"{count:,} operations"
-    verdict = check_history(name, ops, settings, cut_short)
-    notes = [
-        *_assumption_notes(name, ops, settings, verdict.valid),
-        *_time_order_notes(name, ops, settings, verdict.valid),
-    ]
-    if verdict.valid and recording.is_cut_off:
-        verdict = _uncheckable("its last event is truncated")
-    return Judgement(recording.line, verdict, summary, notes, ops)
-
-
-def _uncheckable(error: str) -> Verdict:
-    return Verdict(None, {}, [reason("uncheckable-history", error=error)])
-
-
-def _time_order_notes(
-    name: str, ops: list[Op], settings: Settings, valid: bool | None
-) -> Iterator[str]:
-    """Yields a note on a step back in time, if sorting by time would change the verdict.
-
-    The order of a Jepsen history is right even where the times of two threads contradict it.
-    """
-    steps_back = [op.index for before, op in pairwise(ops) if op.time < before.time]
-    if valid is None or not steps_back:
-        return
-    by_time = [replace(op, index=n) for n, op in enumerate(sorted(ops, key=lambda op: op.time))]
-    quick_settings = replace(settings, budget=min(RECHECK_BUDGET, settings.budget))
-    with suppress(HistoryError):  # a completion may come before its invocation
-        if check_history(name, by_time, quick_settings).valid is (not valid):
-            index, verdict = steps_back[0], VERDICT_WORDS[not valid]
-            yield f"the time goes back at event {index}: {verdict} if the events are sorted by time"
-
-
-def _assumption_notes(
-    name: str, ops: list[Op], settings: Settings, valid: bool | None
-) -> Iterator[str]:
-    """Yields the other assumptions on registers that would change the verdict, as options."""
-    if valid is None or not WORKLOADS[name].is_linearizable:
-        return
-    assumptions = Assumptions(settings.initial_value, settings.failed_cas)
-
-    def verdict(alternative: Assumptions, budget: int) -> bool | None:
-        variant = replace(
-            settings,
-            initial_value=alternative.initial,
-            failed_cas=alternative.failed_cas,
-            budget=min(budget, settings.budget),
-        )
-        return check_history(name, ops, variant).valid
-
-    if any((op.type, op.f, op.error) == ("fail", "cas", None) for op in ops):
-        meaning = CAS_NO_EFFECT if assumptions.failed_cas == CAS_MISMATCH else CAS_MISMATCH
-        if verdict(replace(assumptions, failed_cas=meaning), settings.budget) is (not valid):
-            condition = FAILED_CAS_MEANINGS[meaning]
-            yield f"{VERDICT_WORDS[not valid]} if {condition}: --failed-cas {meaning}"
-    if not valid and assumptions.initial is None:
-        for value in first_values(ops)[:MAX_INITIAL_VALUES_TRIED]:
-            if verdict(replace(assumptions, initial=value), RECHECK_BUDGET):
-                text = edn.dumps(value)
-                register = "the register" if None in by_key(ops) else "each key"
-                option = f"--initial {shlex.quote(text)}"
-                yield f"valid if {register} starts with {text}: {option}"
-                return
-
-
-def _results(folder: Path) -> Any:
-    """Returns the results of a run; None if they cannot be read."""
-    try:
-        return edn.loads((folder / "results.edn").read_text("utf-8"))
-    except (OSError, ValueError):
-        return None
-
-
-def _with_results(results: Any, judgement: Judgement) -> Judgement:
-    """Adds the verdicts of results.edn's other parts, which judge facts outside the history."""
-    if not isinstance(results, dict):
-        note = "results.edn cannot be read, so only the history was checked"
-        return replace(judgement, notes=[*judgement.notes, note])
-    parts = {
-        key: part
-        for key, part in results.items()
-        if isinstance(part, dict) and key != Keyword("workload")
-    }
-    valid = merge(part.get(VALID, True) for part in parts.values())
-    if valid is True:
-        return judgement
-    findings = [*judgement.verdict.findings, *invalid_parts(parts)]
-    return replace(judgement, verdict=Verdict(valid, {}, findings), notes=[])
-
-
-def _edn(text: str) -> Any:
-    try:
-        return edn.loads(text)
-    except edn.EDNError as error:
-        raise argparse.ArgumentTypeError(f"must be EDN, like 0 or nil: {error.problem}") from None
-
-
-def _models(text: str) -> tuple[str, ...]:
-    """Splits the names of consistency models at commas."""
-    names = tuple(filter(None, map(str.strip, text.split(","))))
-    try:
-        for name in names:
-            model_name(name)
-    except HistoryError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
-    return names
+    def _render(self, findings: Sequence[Finding], label: bool = True) -> list[str]:
+        no_options: Any = None
+        record = Record(no_options, Path(), self.history)
+        return [render(finding, record, label) for finding in findings]
 
 
 def main(argv: list[str]) -> int:
-    """Prints a line for each history. Further lines of a reason are indented.
-
-    Returns the exit status: 0 (all valid), 1 (one is invalid) or 2 (one is unknown).
-    """
-    parser = Parser(
-        prog="maelstrom check",
-        description=__doc__,
-        epilog=EPILOG,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
-    add = parser.add_argument
-    add("path", type=Path, nargs="+", help="a history, or the folder of a run")
-    add(
-        "-w",
-        "--workload",
-        choices=WORKLOADS,
-        default="",
-        help="workload of histories whose folder does not name one; needed if several have these "
-        "operations",
-    )
-    add("--json", action="store_true", help="print a line of JSON for each history")
-    add(
-        "--initial",
-        type=_edn,
-        metavar="EDN",
-        help="value of the registers of lin-kv before their first write (default: nil)",
-    )
-    add(
-        "--failed-cas",
-        choices=FAILED_CAS_MEANINGS,
-        default="",
-        help="meaning of a cas of lin-kv that failed without an error: it had no effect (nothing), "
-        "and also found another value (mismatch); default: mismatch in the undated logs of "
-        "Jepsen's old console, otherwise nothing",
-    )
-    add("--lenient", action="store_true", help=LENIENT_HELP)
-    add(
-        "--budget",
-        type=count,
-        default=DEFAULT_BUDGET,
-        help="maximum configurations that the search visits for each key of lin-kv "
-        "(default: %(default)s)",
-    )
-    add(
-        "--consistency-models",
-        type=_models,
-        default=(),
-        metavar="MODEL[,MODEL]",
-        help="consistency models that transactions must satisfy (default: those of the run's "
-        f"command, or else {Settings.consistency_models[0]})",
-    )
-    args = parser.parse_args(argv)
+    """Prints the result for each history. Returns the exit status for the worst verdict."""
+    args = _parser().parse_args(argv)
     options = CheckOptions(
         args.workload,
         args.failed_cas,
@@ -363,15 +158,164 @@ def main(argv: list[str]) -> int:
         args.lenient,
     )
     console = Console()
-    verdicts = set()
-    for path in args.path:
-        console.working(f"judging {path}")
-        for judgement in judge_path(store.find(path), options):
-            verdicts.add(judgement.verdict.valid)
-            console.print(judgement.to_json(path) if args.json else judgement.to_text(path))
+    verdicts = []
+    for path in args.paths:
+        console.working(f"checking {path}")
+        for result in check_path(store.resolve_latest(path), options):
+            verdicts.append(result.verdict.valid)
+            console.print(result.to_json(path) if args.json else result.to_text(path))
             console.flush()
     console.working("")
     console.close()
-    if False in verdicts:
-        return 1
-    return 2 if None in verdicts else 0
+    return EXIT_STATUS[merge(verdicts)]
+
+
+def check_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[CheckResult]:
+    """Checks each history in a file or a run's folder. A malformed history is unknown.
+
+    For a folder, the run's own workload overrides `options.workload`, and the verdicts in its
+    results.edn that do not come from the history also count.
+    """
+    try:
+        recordings = histories(path)
+    except HistoryError as error:
+        yield CheckResult(None, _uncheckable(str(error)))
+        return
+    folder = path if path.is_dir() else path.parent
+    recorded = store.recorded_workload(folder, WORKLOADS)
+    workload = (recorded or options.workload) if path.is_dir() else (options.workload or recorded)
+    results = _read_results(folder)
+    interruption = get(results, "cut-short")
+    stopped_early = bool(interruption) and not get(interruption, "history-complete?")
+    for recording in recordings:
+        try:
+            result = _check(recording, workload, options.settings(recording), stopped_early)
+        except HistoryError as error:
+            result = CheckResult(recording.line, _uncheckable(str(error)))
+        if path.is_dir() and result.verdict.valid is not False:
+            result = _with_run_results(result, results)
+        yield result
+
+
+def _check(
+    recording: Recording, workload: str, settings: Settings, stopped_early: bool
+) -> CheckResult:
+    ops = recording.ops()
+    workload = workload or _infer_workload(ops)
+    if workload not in WORKLOADS:
+        raise HistoryError(f"unsupported workload {workload}")
+    operations(clients(ops))  # raises HistoryError unless invocations and completions match up
+    verdict = check_history(workload, ops, settings, stopped_early)
+    if verdict.valid and recording.is_truncated:
+        verdict = _uncheckable("its last event is truncated")
+    return CheckResult(recording.line, verdict, ops)
+
+
+def _infer_workload(ops: list[Op]) -> str:
+    """Returns the workload that has these operations. Raises HistoryError if that is ambiguous."""
+    names = matching_workloads(ops)
+    if DEFAULT_WORKLOAD in names:
+        return DEFAULT_WORKLOAD
+    if not names:
+        kinds = ", ".join(dict.fromkeys(op.f for op in clients(ops)))
+        raise HistoryError(f"no workload matches its operations: {kinds}")
+    if len(names) > 1:
+        raise HistoryError(f"its workload is ambiguous; pass -w {' or '.join(names)}")
+    return names[0]
+
+
+def _uncheckable(error: str) -> Verdict:
+    return Verdict(None, {}, [reason("uncheckable-history", error=error)])
+
+
+def _read_results(folder: Path) -> Results | None:
+    try:
+        return store.read_results(folder)
+    except (OSError, ValueError):
+        return None
+
+
+def _with_run_results(result: CheckResult, results: Results | None) -> CheckResult:
+    """Merges in the verdicts from results.edn other than the workload's, such as availability."""
+    if results is None:
+        return replace(
+            result, notes=["results.edn cannot be read, so only the history was checked"]
+        )
+    parts = {
+        key: part
+        for key, part in results.items()
+        if isinstance(part, dict) and key != Keyword("workload")
+    }
+    valid = merge(part.get(VALID, True) for part in parts.values())
+    if valid:
+        return result
+    findings = [*result.verdict.findings, *invalid_parts(parts)]
+    return replace(result, verdict=Verdict(valid, {}, findings))
+
+
+def _parser() -> Parser:
+    parser = Parser(
+        prog="maelstrom check",
+        description=DESCRIPTION,
+        epilog=EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("paths", type=Path, nargs="+", metavar="PATH", help="a history file or a run's folder")
+    add(
+        "-w",
+        "--workload",
+        choices=WORKLOADS,
+        default="",
+        metavar="WORKLOAD",
+        help="the workload to check against; required if the operations match several",
+    )
+    add("--json", action="store_true", help="print one line of JSON per history")
+    add(
+        "--initial",
+        type=_edn_value,
+        metavar="EDN",
+        help="in lin-kv, the value of each register before its first write (default: nil)",
+    )
+    add(
+        "--failed-cas",
+        choices=(CAS_NO_EFFECT, CAS_MISMATCH),
+        default="",
+        help="in lin-kv, what a failed cas without an error says about the register: nothing, or "
+        "that it held another value (default: mismatch for Jepsen's old undated logs, otherwise "
+        "nothing)",
+    )
+    add("--lenient", action="store_true", help=LENIENT_HELP)
+    add(
+        "--budget",
+        type=count,
+        default=DEFAULT_BUDGET,
+        metavar="N",
+        help="in lin-kv, the maximum number of states to explore per key (default: %(default)s)",
+    )
+    add(
+        "--consistency-models",
+        type=_model_list,
+        default=(),
+        metavar="MODEL[,MODEL]",
+        help="consistency models that transactions must satisfy (default: those that the run "
+        f"used, otherwise {Settings.consistency_models[0]})",
+    )
+    return parser
+
+
+def _edn_value(text: str) -> Any:
+    try:
+        return edn.loads(text)
+    except edn.EDNError as error:
+        raise argparse.ArgumentTypeError(f"must be EDN, like 0 or nil: {error.problem}") from None
+
+
+def _model_list(text: str) -> tuple[str, ...]:
+    names = comma_list(text)
+    try:
+        for name in names:
+            model_name(name)  # raises HistoryError for an unknown model
+    except HistoryError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    return names

@@ -1,23 +1,26 @@
-"""The flags of `./maelstrom test`, with Maelstrom's names. `Options` has their defaults."""
+"""The flags of `./maelstrom test`, and the argument types that all commands share.
+
+FLAGS defines each flag, and `parse` turns a command line into `Options`. To add a flag, add it to
+FLAGS and give `Options` a field of the same name, which also holds its default.
+"""
 
 from __future__ import annotations
 
 import argparse
-from dataclasses import replace
+import json
+import os
+import re
+import secrets
+import sys
+from collections.abc import Collection, Sequence
+from dataclasses import fields
+from difflib import get_close_matches
 from functools import cache, partial
-from typing import Any
+from pathlib import Path
+from typing import Any, NoReturn, TypeVar
 
-from workbench.cli import arguments
-from workbench.cli.arguments import (
-    Parser,
-    amount,
-    count,
-    models,
-    names,
-    node_names,
-    number,
-    probability,
-)
+from workbench.model import schedule
+from workbench.model.history import MAX_VALUE_CHARS, shorten
 from workbench.model.options import (
     DATA_DIR_VARIABLE,
     DEFAULT_NODES,
@@ -26,98 +29,194 @@ from workbench.model.options import (
     MAX_PRINTED_OPS,
     Options,
     Settings,
+    launcher,
 )
+from workbench.model.protocol import SERVICE_TYPES
 from workbench.run.nemesis import FAULTS, PARTITION_KINDS, SIMULATION_FAULTS
-from workbench.workloads import WORKLOADS
+from workbench.workloads import WORKLOADS, description
 from workbench.workloads.broadcast import TOPOLOGIES
 
+CRASH_STATUS = 255  # Maelstrom's exit status for a test that could not be run
+MAX_NODES = 250  # each node needs 4 file descriptors, and the usual limit is 1,024
+MAX_CLIENTS = 10_000
+NODE_NAME = re.compile(r"(?!c\d+$)[\w.-]+")  # c0, c1, ... are reserved for clients
+Number = TypeVar("Number", int, float)
+
+
+class Parser(argparse.ArgumentParser):
+    """Exits with status 255 on a usage error, because argparse's 2 means an unknown verdict."""
+
+    def error(self, message: str) -> NoReturn:
+        self.print_usage(sys.stderr)
+        self.exit(CRASH_STATUS, f"{self.prog}: error: {message}\n")
+
+
+# Argument types. Each converts a string or raises ArgumentTypeError.
+
+
+def number(kind: type[Number], text: str, least: float = 0, most: float = 10**10) -> Number:
+    """Parses an int or a float between `least` and `most`, inclusive."""
+    try:
+        if least <= (value := kind(text)) <= most:
+            return value
+    except ValueError:
+        pass
+    expected = "an integer" if kind is int else "a number"
+    raise argparse.ArgumentTypeError(
+        f"must be {expected} from {least:g} to {most:,}, not {shorten(text, MAX_VALUE_CHARS)!r}"
+    )
+
+
+non_negative = partial(number, float)
+probability = partial(number, float, most=1)
+count = partial(number, int, least=1)
+
+
+def comma_list(text: str) -> tuple[str, ...]:
+    """Splits at commas, dropping surrounding whitespace, empty items and duplicates."""
+    items = (item.strip() for item in text.split(","))
+    return tuple(dict.fromkeys(item for item in items if item))
+
+
+def _choice_list(choices: Collection[str], text: str, allow_empty: bool = False) -> tuple[str, ...]:
+    selected = comma_list(text)
+    if not (selected or allow_empty) or any(name not in choices for name in selected):
+        raise argparse.ArgumentTypeError(
+            f"must be a comma-separated list of {', '.join(choices)}, not {text!r}"
+        )
+    return selected
+
+
+def _node_names(text: str) -> tuple[str, ...]:
+    names = comma_list(text)
+    for name in names:
+        if not NODE_NAME.fullmatch(name) or name in SERVICE_TYPES:
+            raise argparse.ArgumentTypeError(
+                f"invalid node name {name!r}: use a name such as n1 that does not belong to a "
+                f"client (c1) or a service ({', '.join(SERVICE_TYPES)})"
+            )
+    return names
+
+
+def _nodes_file(path: str) -> tuple[str, ...]:
+    return _node_names(",".join(Path(path).read_text("utf-8").split()))
+
+
+def _availability(text: str) -> float:
+    return 1.0 if text == "total" else probability(text)
+
+
+def consistency_models(text: str) -> tuple[str, ...]:
+    """Splits at " , ". Like Maelstrom, this requires a space on each side of the comma."""
+    return tuple(text.split(" , "))
+
+
+def _schedule(text: str) -> str:
+    """Validates a schedule, and returns it unchanged."""
+    try:
+        schedule.steps(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
+    return text
+
+
+def _constants(text: str) -> tuple[tuple[str, float], ...]:
+    try:
+        pairs = (item.split("=") for item in comma_list(text))
+        return tuple((name, json.loads(value)) for name, value in pairs)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(f"must be NAME=NUMBER,..., not {text!r}") from error
+
+
+# The flags
+
 DESCRIPTION = """\
-Tests a program, as the real Maelstrom does, but without a JVM:
+Runs a program as the nodes of a cluster, sends it requests, and checks the replies.
 
     ./maelstrom test -w echo --bin echo.py --node-count 1 --time-limit 5
     ./maelstrom test -w broadcast --bin gossip.py --nemesis partition --rate 10
-    ./maelstrom test -w broadcast --help        the requests and replies of a workload
+    ./maelstrom test -w broadcast --help        describe a workload's messages
 
-The results are in store/latest. The exit status is 0 for a valid test, 1 for an
-invalid one, 2 if that is unknown, and 255 if the test could not be run.
+Results are saved in store/latest. The exit status is 0 if the run is valid, 1 if
+it is invalid, 2 if the verdict is unknown, and 255 if the test could not be run.
 
-The real Maelstrom has no options marked with *. In the arguments for the binary,
-{run} stands for the folder of the run: -- --data-dir {run}/data
+Arguments after -- are passed to the nodes, with {run} replaced by the run's folder.
+Options marked with * are extensions that the real Maelstrom does not support.
 
-Set MAELSTROM_REPORT=no to skip report.html, messages.jsonl, metadata.json and the search
-for a small run.
+Set MAELSTROM_REPORT=no to skip report.html, messages.jsonl, metadata.json and the
+search for a counterexample.
 """
-MAX_NODES = 250  # a node takes 4 open files, and a run can have 1,024
-MAX_CLIENTS = 10_000
 LENIENT_HELP = (
-    'lin-kv: ignore "key does not exist" (error 20), as the real Maelstrom does, even if it proves '
+    'in lin-kv, ignore "key does not exist" (error 20) like the real Maelstrom, even if it proves '
     "that a write was lost"
 )
 
 
 class Flag:
-    """A flag, with the arguments of `add_argument`. The real Maelstrom lacks an extension."""
+    """The arguments for `add_argument`, and whether the flag is missing from the real Maelstrom."""
 
     def __init__(
-        self, name: str, help: str, short: str = "", is_extension: bool = False, **arguments: Any
+        self, name: str, help: str, short: str = "", is_extension: bool = False, **kwargs: Any
     ) -> None:
         self.names = [short, name] if short else [name]
-        self.help, self.is_extension, self.arguments = help, is_extension, arguments
+        self.help = f"* {help}" if is_extension else help
+        self.is_extension = is_extension
+        self.kwargs = kwargs
 
 
-FLAGS = {
-    "what everybody needs": [
+FLAGS = {  # by section of --help
+    "basic options": [
         Flag(
             "--workload",
-            f"{', '.join(WORKLOADS)}; default: %(default)s",
+            f"one of {', '.join(WORKLOADS)} (default: %(default)s)",
             short="-w",
             choices=WORKLOADS,
             metavar="WORKLOAD",
         ),
-        Flag("--bin", "path of the binary that runs a node", required=True, metavar="FILE"),
+        Flag("--bin", "the executable to run as each node", required=True, metavar="FILE"),
         Flag(
             "--node-count",
-            f"number of nodes, at most {MAX_NODES}, which are named n0, n1, ...",
+            f"number of nodes, named n0, n1, ... (at most {MAX_NODES})",
             type=partial(count, most=MAX_NODES),
             metavar="N",
         ),
         Flag(
             "--nodes",
-            "names of the nodes, comma-separated, if there is no --node-count; Jepsen's --node "
-            f"and --nodes-file name more; default: {','.join(DEFAULT_NODES)}",
-            type=node_names,
+            "comma-separated node names, used unless --node-count is given; Jepsen's --node and "
+            f"--nodes-file also work (default: {','.join(DEFAULT_NODES)})",
+            type=_node_names,
             metavar="NAMES",
         ),
         Flag(
             "--time-limit",
-            "how long clients start operations; the last reads of broadcast, g-set, kafka and "
-            "the counters come 10 to 20 s later; default: %(default)s",
-            type=amount,
+            "how long clients keep starting operations; broadcast, g-set, kafka and the counters "
+            "do their final reads 10 to 20 s later (default: %(default)s)",
+            type=non_negative,
             metavar="SECONDS",
         ),
         Flag(
             "--rate",
-            "operations a second of all clients together; default: %(default)s",
-            type=amount,
+            "operations per second, across all clients (default: %(default)s)",
+            type=non_negative,
             metavar="N",
         ),
         Flag(
             "--concurrency",
-            "number of clients, for example 10, or 4n for 4 clients a node; default: 1n; at most "
-            f"{MAX_CLIENTS:,}; lin-kv needs a multiple of 2n, and takes 2n by default",
+            "number of clients, such as 10, or 4n for 4 per node; lin-kv needs a multiple of 2n "
+            "(default: 2n for lin-kv, otherwise 1n)",
             metavar="N",
         ),
         Flag(
             "--verbose",
-            f"print each operation, also in runs of more than {MAX_PRINTED_OPS}, and the map of "
-            "results",
+            "print the results map and every operation; by default, operations are printed only "
+            f"in runs of up to {MAX_PRINTED_OPS}",
             short="-v",
             is_extension=True,
             action="store_true",
         ),
         Flag(
             "--quiet",
-            "print one line: the verdict, and the first reason for it",
+            "print only the verdict and its first reason, on one line",
             short="-q",
             is_extension=True,
             action="store_true",
@@ -126,244 +225,373 @@ FLAGS = {
     "latency and faults": [
         Flag(
             "--latency",
-            "mean latency between servers; default: %(default)s",
-            type=amount,
+            "mean network latency between servers (default: %(default)s)",
+            type=non_negative,
             metavar="MS",
         ),
         Flag(
-            "--latency-dist", "default: %(default)s", choices=("constant", "uniform", "exponential")
+            "--latency-dist",
+            "latency distribution (default: %(default)s)",
+            choices=("constant", "uniform", "exponential"),
         ),
         Flag(
             "--nemesis",
-            f"faults, comma-separated: {', '.join(FAULTS)}; Maelstrom 0.2.4 has only partition; "
-            f"{' and '.join(SIMULATION_FAULTS)} needs --simulate; default: none",
-            type=partial(names, FAULTS),
+            f"comma-separated faults to inject: {', '.join(FAULTS)}; "
+            f"{' and '.join(SIMULATION_FAULTS)} requires --simulate, and Maelstrom 0.2.4 supports "
+            "only partition (default: none)",
+            type=partial(_choice_list, FAULTS, allow_empty=True),
             metavar="FAULTS",
         ),
         Flag(
             "--nemesis-interval",
-            "average time between two steps of the nemesis; default: %(default)s",
-            type=partial(amount, least=0.001),
+            "mean time between nemesis operations (default: %(default)s)",
+            type=partial(non_negative, least=0.001),
             metavar="SECONDS",
         ),
         Flag(
             "--data-dirs",
-            f"give each node a folder in ${DATA_DIR_VARIABLE}, new for the run and kept across "
-            "restarts; implied by --nemesis kill and corrupt",
+            f"set ${DATA_DIR_VARIABLE} to a fresh folder for each node, which survives restarts; "
+            "implied by --nemesis kill and corrupt",
             is_extension=True,
             action="store_true",
         ),
         Flag(
             "--loss",
-            "probability that --nemesis loss drops a message between nodes; default: %(default)s",
+            "probability that --nemesis loss drops a message between nodes (default: %(default)s)",
             is_extension=True,
             type=probability,
             metavar="P",
         ),
         Flag(
             "--duplicate",
-            "probability that --nemesis duplicate delivers a message between nodes twice; "
-            "default: %(default)s",
+            "probability that --nemesis duplicate delivers a message between nodes twice "
+            "(default: %(default)s)",
             is_extension=True,
             type=probability,
             metavar="P",
         ),
     ],
-    "what must hold": [
+    "checking": [
         Flag(
             "--availability",
-            "fraction of operations that must be ok for the test to be valid; a cas that finds "
-            "another value is not ok",
-            type=arguments.availability,
+            "fraction of operations that must succeed for the run to be valid; a cas mismatch "
+            "does not count as a success",
+            type=_availability,
             metavar="total|FRACTION",
         ),
         Flag(
             "--consistency-models",
-            "consistency models that the transactions must satisfy; the commas need blanks on "
-            f"both sides; default: {Settings.consistency_models[0]}",
-            type=models,
+            "consistency models that transactions must satisfy; put a space on each side of the "
+            f"commas (default: {Settings.consistency_models[0]})",
+            type=consistency_models,
             metavar="MODEL[ , MODEL]",
         ),
         Flag(
             "--strict",
-            "fail the test for what the real Maelstrom lets pass and the bench warns of, such as "
-            "malformed replies",
+            "treat warnings as failures, for example malformed replies that Maelstrom tolerates",
             is_extension=True,
             action="store_true",
         ),
-        Flag("--lenient", f"{LENIENT_HELP}", is_extension=True, action="store_true"),
+        Flag("--lenient", LENIENT_HELP, is_extension=True, action="store_true"),
     ],
-    "simulation: for programs on node.py, in virtual time": [
+    "simulation": [
         Flag(
             "--simulate",
-            "run the nodes in this process and in virtual time, so that a --seed always gives "
-            "the same run; the binary must be a Python program that uses node.py",
+            "run the nodes in-process and in virtual time, so that the same --seed always gives "
+            "the same run; requires a Python program built on node.py",
             is_extension=True,
             action="store_true",
         ),
         Flag(
             "--seed",
-            "seed of the random numbers; default: a random seed",
+            "random seed (default: chosen at random)",
             is_extension=True,
             type=partial(number, int),
             metavar="N",
         ),
     ],
-    "single workloads": [
+    "workload options": [
         Flag(
             "--topology",
-            "neighbours that broadcast suggests to the nodes; default: %(default)s",
+            "network topology that broadcast suggests to the nodes (default: %(default)s)",
             choices=TOPOLOGIES,
         ),
         Flag(
             "--key-count",
-            "keys that transactions use at a time; default: %(default)s",
+            "number of keys in use by transactions at any one time (default: %(default)s)",
             type=count,
             metavar="N",
         ),
         Flag(
             "--max-txn-length",
-            "maximum number of micro-operations in a transaction; default: %(default)s",
+            "maximum number of micro-operations per transaction (default: %(default)s)",
             type=count,
             metavar="N",
         ),
         Flag(
             "--max-writes-per-key",
-            "maximum number of writes to a key; then another key takes its place; default: "
-            "%(default)s",
+            "number of writes after which a key is replaced by a new one (default: %(default)s)",
             type=count,
             metavar="N",
         ),
     ],
-    "more output, more tests": [
+    "finding and debugging failures": [
         Flag(
             "--search",
-            "how long to look for a small test that fails, after this one; 0: not even beside "
-            "it, for nodes that all write to one file; default: after an invalid test 15 s, or "
-            "10 s with --simulate; after a valid one 5 s with --simulate, and else no longer "
-            "than it lasts",
+            "how long to search for a counterexample after the test; 0 also disables the search "
+            "during the test, which is necessary if all nodes write to the same file (default: "
+            "15 after an invalid run, or 10 with --simulate; after a valid run, 5 with "
+            "--simulate, otherwise none)",
             is_extension=True,
-            type=amount,
+            type=non_negative,
             metavar="SECONDS",
         ),
         Flag(
             "--operations",
-            "do these operations, and draw none: '[0.1 0 :write [0 3]] [0.2 1 :read [0 nil]]'",
+            "run these operations instead of random ones, for example "
+            "'[0.1 0 :write [0 3]] [0.2 1 :read [0 nil]]'",
             is_extension=True,
-            type=arguments.operations,
+            type=_schedule,
             metavar="'[SECONDS CLIENT :f VALUE] ...'",
         ),
         Flag(
             "--trial",
-            "repeat a small test that was found: search for no other one, and keep store/latest",
+            "replay a counterexample: skip the search, and do not update store/latest",
             is_extension=True,
             action="store_true",
         ),
-        Flag("--log-stderr", "show what nodes write to stderr", action="store_true"),
-        Flag("--log-net-send", "show messages as they are sent", action="store_true"),
-        Flag("--log-net-recv", "show messages as they are received", action="store_true"),
+        Flag("--log-stderr", "print what the nodes write to stderr", action="store_true"),
+        Flag("--log-net-send", "print messages as they are sent", action="store_true"),
+        Flag("--log-net-recv", "print messages as they are received", action="store_true"),
         Flag(
             "--test-count",
-            "maximum number of tests to run, each with the next seed; stops after the first test "
-            "that is not valid",
+            "run up to N tests with consecutive seeds, stopping at the first that is not valid",
             type=count,
             metavar="N",
         ),
     ],
-    "harder tests, as `make soak` draws them": [
+    "stress testing (used by `make soak`)": [
         Flag(
             "--uneven",
-            "multiply the latency between two servers by a number from 0 to 3, another one for "
-            "each two of them",
+            "scale the latency between each pair of servers by its own factor from 0 to 3",
             is_extension=True,
             action="store_true",
         ),
         Flag(
             "--partition-kinds",
-            f"comma-separated: {', '.join(PARTITION_KINDS)}; default: the first four, as in "
-            "Maelstrom",
+            f"comma-separated kinds of partition: {', '.join(PARTITION_KINDS)} (default: the "
+            "first four, as in Maelstrom)",
             is_extension=True,
-            type=partial(names, PARTITION_KINDS),
+            type=partial(_choice_list, PARTITION_KINDS),
             metavar="KINDS",
         ),
         Flag(
             "--kill-targets",
-            f"number of nodes to kill at a time; comma-separated: {', '.join(KILL_TARGETS)}; "
-            "default: all four",
+            f"how many nodes to kill at once, comma-separated: {', '.join(KILL_TARGETS)} "
+            "(default: any of these)",
             is_extension=True,
-            type=partial(names, KILL_TARGETS),
+            type=partial(_choice_list, KILL_TARGETS),
             metavar="TARGETS",
         ),
         Flag(
             "--max-clock-rate",
-            "--nemesis clock makes clocks up to this many times faster or slower; default: "
-            "%(default)s, which leases tolerate",
+            "maximum factor by which --nemesis clock speeds up or slows down a clock (default: "
+            "%(default)s, which leases tolerate)",
             is_extension=True,
-            type=partial(amount, least=1, most=100),
+            type=partial(non_negative, least=1, most=100),
             metavar="FACTOR",
         ),
         Flag(
             "--independent-delivery",
-            "deliver messages independently, so that they overtake each other more often; the "
-            "real Maelstrom delivers one message at a time to each node",
+            "delay each message independently, which reorders more of them; the real Maelstrom "
+            "delivers to each node one message at a time",
             is_extension=True,
             action="store_true",
         ),
         Flag(
             "--constants",
-            "with --simulate: override constants of the binary, for example CHUNK_BYTES=2000",
+            "override constants in the program, such as CHUNK_BYTES=2000; requires --simulate",
             is_extension=True,
-            type=arguments.constants,
+            type=_constants,
             metavar="NAME=NUMBER,...",
         ),
     ],
 }
+FLAG_BY_NAME = {name: flag for group in FLAGS.values() for flag in group for name in flag.names}
+EXTENSION_FLAGS = {name for name, flag in FLAG_BY_NAME.items() if flag.is_extension}
+
+NO_SSH = "nodes run locally, without SSH"
+# Jepsen flags that are accepted for compatibility: name -> (argparse action, why it has no effect).
+IGNORED_FLAGS = {
+    "--username": ("store", NO_SSH),
+    "--password": ("store", NO_SSH),
+    "--ssh-private-key": ("store", NO_SSH),
+    "--strict-host-key-checking": ("store_true", NO_SSH),
+    "--no-ssh": ("store_true", NO_SSH),
+    "--leave-db-running": ("store_true", "nodes are always stopped after the test"),
+    "--logging-json": ("store_true", "jepsen.log is always plain text"),
+}
 
 
 @cache
-def parser() -> Parser:
-    """Returns the parser of the command line."""
-    p = Parser(
+def _parser() -> Parser:
+    parser = Parser(
         prog="maelstrom test",
-        usage="maelstrom test -w WORKLOAD --bin FILE [OPTIONS] [-- ARGUMENTS FOR THE BINARY]",
+        usage="maelstrom test -w WORKLOAD --bin FILE [OPTIONS] [-- NODE_ARGS]",
         description=DESCRIPTION,
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
     for title, flags in FLAGS.items():
-        group = p.add_argument_group(title)
+        group = parser.add_argument_group(title)
         for flag in flags:
-            help = f"* {flag.help}" if flag.is_extension else flag.help
-            action = group.add_argument(*flag.names, help=help, **flag.arguments)
+            action = group.add_argument(*flag.names, help=flag.help, **flag.kwargs)
             action.default = DEFAULTS.get(action.dest)
-    return p
+    parser.set_defaults(nodes=())  # `parse` applies the default after merging the two flags below
+    add_hidden = partial(parser.add_argument, help=argparse.SUPPRESS)
+    add_hidden("--nodes-file", type=_nodes_file, default=())
+    add_hidden("-n", "--node", type=_node_names, action="extend", default=[])
+    for name, (kind, _) in IGNORED_FLAGS.items():
+        add_hidden(name, dest=name, action=kind)
+    return parser
 
 
-def extension_flags() -> set[str]:
-    """Returns the flags that the real Maelstrom does not have."""
-    flags = (flag for group in FLAGS.values() for flag in group)
-    return {name for flag in flags if flag.is_extension for name in flag.names}
+# Parsing
+
+
+def parse(argv: Sequence[str]) -> Options:
+    """Parses the arguments of `./maelstrom test`. Exits with status 255 on a usage error."""
+    split = _end_of_flags(argv)
+    test_args, node_args = argv[:split], argv[split + 1 :]
+    _show_workload_help(test_args)
+    args, positionals = _parser().parse_known_args(test_args)
+    _reject_unknown_flags(positionals)
+    _check_simulation_flags(args)
+
+    nodes = tuple(dict.fromkeys([*args.nodes_file, *args.nodes, *args.node])) or DEFAULT_NODES
+    node_count = args.node_count or len(nodes)
+    command = (launcher(), "test", *argv)
+    if args.seed is None:
+        args.seed = secrets.randbits(32)
+        command = add_flags(command, "--seed", str(args.seed))
+    values = vars(args) | {
+        "bin": _executable(args.bin),
+        "args": (*positionals, *node_args),  # as in maelstrom.core/add-args
+        "nodes": () if args.node_count else nodes,
+        "node_count": node_count,
+        "concurrency": _concurrency(args.concurrency, args.workload, node_count),
+        "command": command,
+        "notes": _notes(args, node_count, test_args, node_args),
+    }
+    return Options(**{f.name: values[f.name] for f in fields(Options) if f.name in values})
+
+
+def usage_error(message: str) -> NoReturn:
+    """Prints the usage line and the message, and exits with status 255."""
+    _parser().error(message)
+
+
+def add_flags(command: Sequence[str], *flags: str) -> tuple[str, ...]:
+    """Returns the command with `flags` appended, but ahead of the arguments for the nodes."""
+    split = _end_of_flags(command)
+    return (*command[:split], *flags, *command[split:])
 
 
 def first_extension(argv: list[str]) -> str:
-    """Returns the first flag or fault in a command line that Maelstrom 0.2.4 lacks; "" if none."""
-    for word, following in zip(argv, [*argv[1:], ""], strict=False):
-        flag, _, value = word.partition("=")
-        if flag in extension_flags():
-            return word
-        if flag == "--nemesis" and {*arguments.split_commas(value or following)} - {"partition"}:
+    """Returns the first flag or fault in `argv` that Maelstrom 0.2.4 does not support, or ""."""
+    for arg, following in zip(argv, [*argv[1:], ""], strict=False):
+        flag, _, value = arg.partition("=")
+        if flag in EXTENSION_FLAGS:
+            return arg
+        if flag == "--nemesis" and set(comma_list(value or following)) - {"partition"}:
             return f"--nemesis {value or following}"
     return ""
 
 
-def for_test_number(options: Options, number: int) -> Options:
-    """Returns the options of the test with this number, from 0: each test has the next seed.
+def _end_of_flags(argv: Sequence[str]) -> int:
+    return argv.index("--") if "--" in argv else len(argv)
 
-    The new command repeats only this test: if an option is given twice, the last one counts.
-    """
-    if not number:
-        return options
-    split = options.command.index("--") if "--" in options.command else len(options.command)
-    overrides = ("--seed", str(options.seed + number), "--test-count", "1")
-    command = (*options.command[:split], *overrides, *options.command[split:])
-    return replace(options, seed=options.seed + number, command=command)
+
+def _show_workload_help(argv: Sequence[str]) -> None:
+    """Handles `-w WORKLOAD --help`: prints the workload's documentation and exits."""
+    parser = Parser(add_help=False, allow_abbrev=False)
+    parser.add_argument("-w", "--workload", nargs="?")
+    parser.add_argument("-h", "--help", action="store_true")
+    args, _ = parser.parse_known_args(argv)
+    if args.help and args.workload in WORKLOADS:
+        print(description(args.workload))
+        print(f"Example: ./maelstrom test -w {args.workload} --bin FILE --time-limit 10 --rate 10")
+        print("Options: ./maelstrom test --help")
+        sys.exit(0)
+
+
+def _reject_unknown_flags(leftovers: list[str]) -> None:
+    if unknown := [arg for arg in leftovers if arg.startswith("-")]:
+        matches = [name for arg in unknown for name in get_close_matches(arg, FLAG_BY_NAME, 1)]
+        hint = f"; did you mean {', '.join(matches)}?" if matches else ""
+        usage_error(f"unrecognized arguments: {' '.join(leftovers)}{hint}")
+
+
+def _check_simulation_flags(args: argparse.Namespace) -> None:
+    faults = [name for name in args.nemesis if name in SIMULATION_FAULTS]
+    if faults and not args.simulate:
+        usage_error(f"--nemesis {','.join(faults)} requires --simulate")
+    if args.constants and not args.simulate:
+        usage_error("--constants requires --simulate")
+
+
+def _executable(text: str) -> Path:
+    """Returns the absolute path of --bin, after checking that it is an executable file."""
+    path = Path(text).resolve()
+    if not path.is_file():
+        problem = "is a folder" if path.is_dir() else "does not exist"
+    elif not os.access(path, os.X_OK):
+        problem = f"is not executable (try chmod +x {text})"
+    else:
+        return path
+    usage_error(
+        f"--bin {text} {problem}. --bin takes the path of one executable; to run a command such "
+        "as `java -jar /path/to/node.jar`, wrap it in a shell script"
+    )
+
+
+def _concurrency(text: str | None, workload: str, node_count: int) -> int:
+    """Returns the number of clients for a --concurrency value such as "10" or "4n"."""
+    per_node = WORKLOADS[workload].threads_per_node
+    text = text or f"{per_node}n"
+    match = re.fullmatch(r"([0-9]{1,9})(n?)", text)
+    clients = int(match[1]) * (node_count if match[2] else 1) if match else 0
+    if not 1 <= clients <= MAX_CLIENTS:
+        usage_error(
+            "argument --concurrency: must be a total such as 10, or a number per node such as 4n, "
+            f"that gives 1 to {MAX_CLIENTS:,} clients, not {text!r}"
+        )
+    if per_node > 1 and clients % (per_node * node_count):
+        usage_error(
+            f"--concurrency {text} gives {clients} clients, but {workload} needs a multiple of "
+            f"{per_node * node_count} ({per_node} per node); try {per_node}n or {2 * per_node}n"
+        )
+    return clients
+
+
+def _notes(
+    args: argparse.Namespace, node_count: int, test_args: Sequence[str], node_args: Sequence[str]
+) -> tuple[str, ...]:
+    """Returns notes about flags that are ignored, implied, or apparently misplaced."""
+    notes = [
+        f"{name} has no effect: {why}"
+        for name, (_, why) in IGNORED_FLAGS.items()
+        if getattr(args, name)
+    ]
+    if not any(arg.startswith(("-w", "--workload")) for arg in test_args):
+        notes.append(f"using the default workload, {args.workload}")
+    per_node = WORKLOADS[args.workload].threads_per_node
+    if not args.concurrency and per_node > 1:
+        notes.append(f"using --concurrency {per_node}n, the default for {args.workload}")
+    if "corrupt" in args.nemesis and node_count < 3:
+        notes.append("--nemesis corrupt has no effect: it needs at least 3 nodes")
+    # Short flags and extensions such as --seed could well be the node's own.
+    long_flags = [arg.partition("=")[0] for arg in node_args if arg.startswith("--")]
+    if misplaced := [name for name in long_flags if name in FLAG_BY_NAME.keys() - EXTENSION_FLAGS]:
+        notes.append(f"passing {', '.join(misplaced)} to the nodes; test options go before --")
+    return tuple(notes)

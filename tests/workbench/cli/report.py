@@ -2,30 +2,29 @@
 
 from __future__ import annotations
 
-import argparse
 from pathlib import Path
 
-from workbench.cli.arguments import amount
+from workbench import store
+from workbench.cli.flags import Parser, non_negative
 from workbench.report import html
-from workbench.store import folder as store
 
 
 def main(argv: list[str]) -> int:
-    """Writes the pages of these runs. Raises OSError for a folder that is not a run's."""
-    parser = argparse.ArgumentParser(prog="maelstrom report", description="Writes report.html.")
+    """Writes each report and prints its path. Raises OSError if a folder does not contain a run."""
+    parser = Parser(prog="maelstrom report", description="Writes report.html for recorded runs.")
     parser.add_argument(
         "folders",
         metavar="DIR",
         nargs="*",
         default=["store/latest"],
-        help="folder of a run; default: store/latest",
+        help="a run's folder (default: store/latest)",
     )
     for name, bound in ("--from", "start"), ("--to", "end"):
-        help_text = f"{bound} of the stretch of time to draw in detail, in seconds"
-        parser.add_argument(name, metavar="S", type=amount, dest=bound, help=help_text)
+        help = f"{bound} of the time window to show in detail"
+        parser.add_argument(name, metavar="SECONDS", type=non_negative, dest=bound, help=help)
     args = parser.parse_args(argv)
     if args.end is not None and args.end <= (args.start or 0):
         parser.error("--to must be later than --from")
     for folder in args.folders:
-        print(html.write(store.find(Path(folder)), args.start, args.end))
+        print(html.write(store.resolve_latest(Path(folder)), args.start, args.end))
     return 0

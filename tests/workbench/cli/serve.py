@@ -1,8 +1,7 @@
-"""`./maelstrom serve`: shows the runs in store/ in a web browser."""
+"""`./maelstrom serve`: serves the runs in store/ over HTTP."""
 
 from __future__ import annotations
 
-import argparse
 import errno
 import io
 import re
@@ -16,26 +15,27 @@ from pathlib import Path
 from typing import Any, BinaryIO
 from urllib.parse import quote
 
+from workbench import store
+from workbench.cli.flags import Parser
 from workbench.report import html
-from workbench.store import folder as store
 
-MAX_RUNS_LISTED = 500  # older runs are in the folder of their workload
-# The last verdict in results.edn is that of the run. To parse all of a long file takes a second.
+MAX_RUNS_LISTED = 500  # older runs can still be reached through their workload's folder
+# The last match in results.edn is the overall verdict. Parsing a large file would take a second.
 VALID_ENTRY = re.compile(r":valid\? (true|false|:unknown)")
 LOOPBACK_ADDRESS = "127.0.0.1"
-# A foreign site whose name leads to this machine sends another Host (DNS rebinding).
+# Checking the Host header defeats DNS rebinding, where another site's name resolves to localhost.
 LOCAL_HOST_HEADER = re.compile(r"(localhost|127\.0\.0\.1)(:\d+)?", re.IGNORECASE)
 
 
 def runs(folder: Path) -> list[Path]:
-    """Lists the folders of all runs, newest first. Links such as `latest` lead to one of them."""
+    """Lists the run folders, newest first, without duplicates from symlinks such as `latest`."""
     targets = {path.resolve() for path in folder.glob("*/*") if path.is_dir()}
     run_folders = (path for path in targets if path.parent.parent == folder)
     return sorted(run_folders, key=lambda path: path.name, reverse=True)
 
 
 def verdict(run: Path) -> str:
-    """Returns the verdict as a word; "unfinished" for a run without results."""
+    """Returns "valid", "invalid", "unknown", or "unfinished" if the run has no results."""
     try:
         matches = VALID_ENTRY.findall((run / "results.edn").read_text("utf-8", "replace"))
     except OSError:
@@ -44,24 +44,24 @@ def verdict(run: Path) -> str:
     return words[matches[-1]] if matches else "unfinished"
 
 
-def listing(folder: Path) -> str:
-    """Returns the page that lists the runs."""
+def index_page(folder: Path) -> str:
+    """Returns the HTML of the index page."""
     rows = []
     for run in runs(folder)[:MAX_RUNS_LISTED]:
         word, url = verdict(run), quote(f"/{run.relative_to(folder)}/", errors="surrogatepass")
         name = escape(f"{run.parent.name} {store.start_time(run.name)}")
         rows.append(
             f'<tr class="{word}"><td><b>{word}</b><td><a href="{url}{html.FILE_NAME}">{name}</a>'
-            f'<td><a href="{url}">files</a><td><code>{escape(store.command(run))}</code>'
+            f'<td><a href="{url}">files</a><td><code>{escape(store.recorded_command(run))}</code>'
         )
     if not rows:
-        return html.document("Runs", "<h1>Runs</h1><p>There are none yet: ./maelstrom test --help")
+        return html.document("Runs", "<h1>Runs</h1><p>No runs yet. See ./maelstrom test --help")
     table = f'<div class="scroll"><table class="runs">{"".join(rows)}</table></div>'
     return html.document("Runs", f"<h1>Runs</h1>{table}")
 
 
 class Handler(SimpleHTTPRequestHandler):
-    """Serves the list of runs, their folders and their files. Logs are sent as plain text."""
+    """Serves the index page and the runs' files. Generates a missing report.html on demand."""
 
     server: Server
     extensions_map = SimpleHTTPRequestHandler.extensions_map | dict.fromkeys(
@@ -69,36 +69,36 @@ class Handler(SimpleHTTPRequestHandler):
     )
 
     def translate_path(self, path: str) -> str:
-        return str(store.find(Path(super().translate_path(path))))
+        return str(store.resolve_latest(Path(super().translate_path(path))))
 
     def send_head(self) -> Any:
-        """Refuses requests for other hosts, and paths that lead out of the store."""
+        """Rejects requests for other hosts and for paths outside the store."""
         try:
             path = Path(self.translate_path(self.path)).resolve()
-        except (OSError, RuntimeError, ValueError):  # a circular link, a NUL byte
+        except (OSError, RuntimeError, ValueError):  # a symlink loop or a NUL byte
             path = Path("/")
         is_local = self.server.server_address[0] == LOOPBACK_ADDRESS
         if is_local and not LOCAL_HOST_HEADER.fullmatch(self.headers.get("Host", "")):
-            return self.send_error(HTTPStatus.FORBIDDEN, "Only for localhost")
+            return self.send_error(HTTPStatus.FORBIDDEN, "Host must be localhost")
         if not path.is_relative_to(self.directory):
             return self.send_error(HTTPStatus.NOT_FOUND)
         if path == Path(self.directory):
-            return self._send(listing(path))
+            return self._send(index_page(path))
         if path.name == html.FILE_NAME and not path.exists():
-            with suppress(OSError):  # the folder is not a run's, so the answer is 404
+            with suppress(OSError):  # not a run's folder; falls through to a 404
                 html.write(path.parent)
         return super().send_head()
 
     def _send(self, text: str) -> BinaryIO:
         self.send_response(HTTPStatus.OK)
         self.send_header("Content-Type", "text/html; charset=utf-8")
-        self.send_header("Cache-Control", "no-store")  # a reload shows new runs
+        self.send_header("Cache-Control", "no-store")  # so that reloading shows new runs
         self.end_headers()
         return io.BytesIO(text.encode("utf-8", "replace"))
 
 
 class Server(ThreadingHTTPServer):
-    """Serves the store. A browser may close a connection at any time."""
+    """An HTTP server that does not log an error when a browser drops its connection."""
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         if not isinstance(sys.exc_info()[1], ConnectionError):
@@ -106,7 +106,7 @@ class Server(ThreadingHTTPServer):
 
 
 def server(folder: Path, port: int, host: str = LOOPBACK_ADDRESS) -> Server:
-    """Returns a server of this store. Raises OSError if it cannot listen there."""
+    """Returns a server for the store in `folder`. Raises OSError if it cannot bind the address."""
     handler = partial(Handler, directory=str(folder.resolve()))
     try:
         return Server((host, port), handler)
@@ -118,20 +118,26 @@ def server(folder: Path, port: int, host: str = LOOPBACK_ADDRESS) -> Server:
 
 def main(argv: list[str]) -> int:
     """Serves until Ctrl-C. Raises OSError if there is no store or the port is in use."""
-    parser = argparse.ArgumentParser(prog="maelstrom serve", description=__doc__)
-    port_help = "port on this machine, 0 for a free one; default: %(default)s"
-    parser.add_argument("-p", "--port", type=int, default=8080, metavar="N", help=port_help)
-    host_help = (
-        "address to listen on; 0.0.0.0 lets other machines read all runs; default: %(default)s"
+    parser = Parser(prog="maelstrom serve", description="Serves the runs in store/ over HTTP.")
+    parser.add_argument(
+        "-p",
+        "--port",
+        type=int,
+        default=8080,
+        metavar="N",
+        help="port to listen on, or 0 for any free port (default: %(default)s)",
     )
-    parser.add_argument("-b", "--host", default=LOOPBACK_ADDRESS, help=host_help)
+    parser.add_argument(
+        "-b",
+        "--host",
+        default=LOOPBACK_ADDRESS,
+        help="address to listen on; 0.0.0.0 exposes all runs to the network (default: %(default)s)",
+    )
     args = parser.parse_args(argv)
     folder = Path("store")
     if not folder.is_dir():
-        raise FileNotFoundError(
-            errno.ENOENT, "there are no runs; run ./maelstrom test first", "store"
-        )
+        raise FileNotFoundError(errno.ENOENT, "no runs found; run ./maelstrom test first", "store")
     with server(folder, args.port, args.host) as http_server:
-        print(f"http://{args.host}:{http_server.server_port}/ (to stop: Ctrl-C)", flush=True)
+        print(f"http://{args.host}:{http_server.server_port}/ (press Ctrl-C to stop)", flush=True)
         http_server.serve_forever()
     return 0

@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
+from workbench import store
 from workbench.clock import milliseconds
 from workbench.explain.node_bugs import isolated_nodes
 from workbench.model.edn import Keyword
@@ -16,7 +17,6 @@ from workbench.model.record import Record
 from workbench.model.verdict import Results, get
 from workbench.report import witness
 from workbench.report.diagnostics import render, rendered
-from workbench.store import folder as store
 from workbench.workloads import workload_of
 
 COLUMNS = ("", "operations", *OUTCOMES, "median", "p95", "max")

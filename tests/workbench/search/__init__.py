@@ -25,6 +25,7 @@ from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 
+from workbench import store
 from workbench.clock import SECOND, Interrupted, interruptible, now
 from workbench.explain import outcomes
 from workbench.model.finding import Finding
@@ -37,7 +38,6 @@ from workbench.report.diagnostics import render
 from workbench.search.engine import POLL_SECONDS, RERUNS, Request, Result, serve
 from workbench.search.trial import Counterexample, Failure, failure_of, truncated
 from workbench.search.workers import Background, shared_path_argument
-from workbench.store import folder as store
 
 MIN_TEST_SECONDS = 10.0  # a shorter test would be over before a concurrent search found much
 MAX_HEAD_START_SECONDS = 3.0

@@ -28,7 +28,7 @@ from workbench.report.diagnostics import render
 from workbench.report.summary import describe_failure, results_map
 from workbench.report.trace import Line, build_trace
 from workbench.run.runner import run_test
-from workbench.store.record import write_results, write_run
+from workbench.store import write_results, write_run
 
 # Classifying failures
 

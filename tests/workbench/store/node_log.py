@@ -1,13 +1,13 @@
-"""The log of a node, node-logs/<node>.log: its lines on stderr, each behind the run's time.
+"""A node's log, node-logs/<node>.log: its stderr, with a timestamp on each line.
 
-If a line on stdout that is no message ends the run, that line and the next ones are here, too.
+If invalid output on stdout stops the run, that output is logged here too.
 
      0.012  --- n1: start 1
      0.241  n1 term 1: follower of n0
      6.125  --- n1: killed
 
-Times are in seconds on the history's clock. Marks, which begin with ---, are the bench's own. A
-simulation's times have six decimals, because they are exact.
+Times are in seconds, on the same clock as the history; simulated runs use six decimals. Lines that
+start with --- are marks written by the workbench.
 """
 
 from __future__ import annotations
@@ -30,10 +30,12 @@ class NodeLog:
     def __init__(self, folder: Path, node_id: str, decimals: int = 3) -> None:
         self._path = folder / f"{node_id}.log"
         self._file = self._path.open("wb", buffering=0)
-        self._node_id, self._decimals, self._starts = node_id, decimals, 0
+        self._node_id = node_id
+        self._decimals = decimals
+        self._starts = 0
 
     def started(self) -> None:
-        """Marks the start of a process of the node."""
+        """Marks that the node has started or restarted."""
         self._starts += 1
         self.mark(f"start {self._starts}")
 
@@ -41,18 +43,18 @@ class NodeLog:
         self.write([f"{MARK_PREFIX}{self._node_id}: {text}".encode()])
 
     def write(self, lines: Iterable[bytes]) -> None:
-        """Writes lines, given without their line ends."""
+        """Appends lines, which must not include their newline. Raises Aborted on a write error."""
         time = f"{now():{self._decimals + 4}.{self._decimals}f}  ".encode()
         data = memoryview(b"".join(time + line + b"\n" for line in lines))
         try:
-            while data and not self._file.closed:
+            while data and not self._file.closed:  # an unbuffered write may be partial
                 data = data[self._file.write(data) :]
         except OSError as error:
             self._file.close()
             raise Aborted("write-failed", file=str(self._path), error=error.strerror) from error
 
     def last_words(self) -> list[str]:
-        """Returns the lines that the node printed in the last second before its last line."""
+        """Returns the final second of the node's output, back to the latest mark at most."""
         last = deque[tuple[float, str]]()
         for time, text in read(self._path):
             while last and (last[0][0] < time - 1 or text.startswith(MARK_PREFIX)):
@@ -66,8 +68,8 @@ class NodeLog:
 
 
 def read(log: Path) -> Iterator[tuple[float, str]]:
-    """Yields the time, in seconds, and the text of each line. Lines without a time are skipped."""
-    with log.open("rb") as lines:  # read line by line: a log may exceed the memory
+    """Yields (time in seconds, text) for each line. Skips lines without a timestamp."""
+    with log.open("rb") as lines:  # streamed, because a log may not fit in memory
         for line in lines:
             if match := TIMED_LINE.match(line.decode(errors="replace")):
                 yield float(match[1]), match[2].rstrip()

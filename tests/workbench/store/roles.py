@@ -1,7 +1,7 @@
-"""The nodes' roles over time, from the lines that the nodes print on stderr.
+"""Reconstructs each node's Raft role over time from its log.
 
-raft.py prints a line in a regular form for each change of role or term, and so does the tutorial's
-Raft. A node's log has it with its time, and marks each start, kill and pause.
+Both raft.py and the tutorial's Raft log a line in a fixed format whenever their role or term
+changes. The workbench's marks supply the starts, kills and pauses.
 """
 
 from __future__ import annotations
@@ -18,19 +18,20 @@ ROLE_LINE = re.compile(
     r"(\S+) term ([0-9]{1,18}): ((follower|pre-candidate|candidate|leader)(?:(?: of |, ).*)?)"
 )
 TUTORIAL_ROLE_LINE = re.compile(r"\b[Bb]ecame (follower|candidate|leader) for term ([0-9]{1,18})\b")
-DOWN, PAUSED, SILENT = "down", "paused", "silent"
+DOWN, PAUSED = "down", "paused"
+SILENT = "silent"  # running, but has not logged a role yet
 
 
 class State(NamedTuple):
-    """The state of a node, and the words in which the node reported it."""
+    """A node's role or process state."""
 
     name: str  # a role, DOWN, PAUSED or SILENT
     term: int | None = None
-    text: str = ""  # the role and its reason
+    text: str = ""  # as logged, for example "follower of n0"
 
 
 class Span(NamedTuple):
-    """A span of time, in ns, during which a node was in a state."""
+    """An interval (ns) during which a node stayed in one state."""
 
     node: str
     start: int
@@ -39,17 +40,16 @@ class Span(NamedTuple):
 
 
 def leader(states: Mapping[str, State]) -> tuple[str, int] | None:
-    """Returns the leader and its term, from the nodes' last states; None if there is none.
+    """Returns (node, term) for the current leader, or None.
 
-    Of several leaders it returns that of the latest term: an old leader that is cut off may not
-    know its successor.
+    The highest term wins, because a partitioned leader may not know that it has been deposed.
     """
     terms = {node: state.term or 0 for node, state in states.items() if state.name == "leader"}
     return max(terms.items(), key=lambda item: item[1], default=None)
 
 
 def parse_state(node: str, text: str) -> State | None:
-    """Parses a line; None if it does not have a regular form, or names another node."""
+    """Parses a log line. Returns None unless it announces a role for this node."""
     if match := TUTORIAL_ROLE_LINE.search(text):
         return State(match[1], int(match[2]), match[0])
     match = ROLE_LINE.fullmatch(text)
@@ -59,9 +59,9 @@ def parse_state(node: str, text: str) -> State | None:
 
 
 def spans(log: Path, until: int) -> Iterator[Span]:
-    """Yields the spans of a node until the end of the run."""
+    """Yields the consecutive spans in a node's log, from time 0 to `until` (ns)."""
     begin, state = 0, State(SILENT)
-    role = state  # also during a pause
+    role = state  # the state to return to after a pause
     for seconds, text in node_log.read(log):
         mark = text.removeprefix(f"{node_log.MARK_PREFIX}{log.stem}: ")
         before = state

@@ -1,6 +1,6 @@
-"""Finds the failures that a node reports on stderr, in the forms of several languages.
+"""Extracts errors and their source locations from the stack traces in a node's stderr.
 
-Python prints the innermost call last, and then the error. All others print the error first:
+Python prints the innermost frame last, followed by the error. Other languages put the error first:
 
     Traceback (most recent call last):          panic: assignment to entry in nil map
       File "/home/me/node.py", line 7, in add   goroutine 1 [running]:
@@ -17,22 +17,22 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-PYTHON_TRACEBACK = re.compile(r"(\S.*)?Traceback \(most recent call last\)")  # also after a prefix
-# First lines of the other languages: Go, Rust, Ruby, Elixir, PHP; and what node.py says
+PYTHON_TRACEBACK = re.compile(r"(\S.*)?Traceback \(most recent call last\)")  # may start mid-line
+# The first line of an error in Go, Rust, Ruby, Elixir, PHP or node.py.
 ERROR_START = re.compile(
     r"\bpanic: |\bfatal error:|^WARNING: DATA RACE|^thread '.*panicked at |"
     r"\.rb:\d+:in .*\(\S+\)$|^\*\* \(\w|^(PHP )?\w[\w ]+: .* in \S+(:| on line )\d+$|"
     r"^error \d+: |^the handler of '"
 )
-# Go prints "fatal error: ", the error and a newline one by one: a line of a log may come between.
+# Go writes "fatal error: ", the error and the newline separately, so log lines can interleave.
 GO_INTERLEAVED_LOG = re.compile(r"(\bfatal error:\D*?) ?\d{4}/\d\d/\d\d \d\d:.*")
-INNER_PREFIX = " ---> "  # begins C#'s line on an inner exception
-STACK_FRAME = re.compile(r"\s+at \S.*[)\d]$")  # of JavaScript, Java or C#
+INNER_PREFIX = " ---> "  # introduces an inner exception in C#
+STACK_FRAME = re.compile(r"\s+at \S.*[)\d]$")  # JavaScript, Java or C#
 SOURCE_LOCATION = re.compile(
     r'File "(.+?)", line (\d+)|((?:file://)?[^\s"\'(:]+\.\w+)(?::(?:line )?| on line )(\d+)'
 )
 NODE_PY = Path(__file__).resolve().parents[3] / "node.py"
-LIBRARY_FRAME = re.compile(  # lines that are not of the user's own code
+LIBRARY_FRAME = re.compile(  # frames outside the user's code
     r"/lib/(python|ruby|node)|-packages/|/gems/|node_modules/|\bnode:|/go/pkg/mod/|"
     r"/go(-[\d.]+)?/src/[^./]+/|/rustc/|\bat (java|jdk|sun|kotlin|scala|clojure|System)\b|<frozen|"
     + re.escape(str(NODE_PY))
@@ -40,36 +40,42 @@ LIBRARY_FRAME = re.compile(  # lines that are not of the user's own code
 
 
 class Failure(NamedTuple):
+    """An error that a node printed."""
+
     error: str
-    place: str  # path:line of the user's innermost call; "" if unknown
+    place: str  # path:line of the innermost frame in the user's code; "" if unknown
 
 
 def failures(lines: Iterable[str]) -> Iterator[Failure]:
-    """Yields the failures in a node's lines on stderr."""
-    error, places, is_python, before = "", list[str](), False, ""
-    for line in (GO_INTERLEAVED_LOG.sub(r"\1", line) for line in lines):
+    """Yields each error found in a node's stderr."""
+    error = ""  # the error whose frames are being read, in languages that print it first
+    places: list[str] = []  # the user's frames so far, in the order printed
+    in_python = False
+    previous = ""
+    for raw_line in lines:
+        line = GO_INTERLEAVED_LOG.sub(r"\1", raw_line)
         is_indented = line[:1].isspace()
-        was_python = is_python
-        is_python = was_python or bool(PYTHON_TRACEBACK.match(line))
-        if was_python and not is_indented:
+        if in_python and not is_indented:  # the error that ends a Python traceback
             yield _failure(line, places[::-1])
-            error, places, is_python = "", [], False
-        elif is_python or ERROR_START.search(line):
+            places, in_python = [], False
+        elif in_python:
+            places += _places(line)
+        elif PYTHON_TRACEBACK.match(line) or ERROR_START.search(line):
             if error:
                 yield _failure(error, places)
-                places = []
-            error = "" if is_python else line
-            places += _places(line)
-        elif not error and STACK_FRAME.match(line) and re.match(rf"\S|{INNER_PREFIX}", before):
-            error, places = before.removeprefix(INNER_PREFIX), _places(line)
+            in_python = bool(PYTHON_TRACEBACK.match(line))
+            error, places = "" if in_python else line, _places(line)
+        elif not error and STACK_FRAME.match(line) and re.match(rf"\S|{INNER_PREFIX}", previous):
+            # These languages have no marker: the error is the line before the first frame.
+            error, places = previous.removeprefix(INNER_PREFIX), _places(line)
         elif error and is_indented:
             places += _places(line)
-        elif error.endswith(":"):  # Rust has the error on the line after the place
+        elif error.endswith(":"):  # Rust prints the message on the line after the location
             error += f" {line}"
         elif error and places:
             yield _failure(error, places)
             error, places = "", []
-        before = line
+        previous = line
     if error:
         yield _failure(error, places)
 
@@ -80,9 +86,7 @@ def _places(line: str) -> list[str]:
 
 
 def _failure(error: str, places: list[str]) -> Failure:
-    """Makes a failure. The innermost place is the first.
-
-    A copy of node.py, or a link to it, may lie beside the user's program.
-    """
+    """Builds a failure from its frames, innermost first."""
+    # Skip frames in a copy of node.py, unless the user's program itself has that name.
     user_places = [place for place in places if "/node.py:" not in place] or places
     return Failure(error.strip(), user_places[0] if user_places else "")

@@ -12,6 +12,7 @@ from html import escape
 from pathlib import Path
 from urllib.parse import quote
 
+from workbench import store
 from workbench.clock import SECOND
 from workbench.explain import explain
 from workbench.model.finding import Finding
@@ -36,8 +37,7 @@ from workbench.report.summary import (
 from workbench.report.trace.exchanges import choose_exchanges, remarks
 from workbench.report.trace.lines import of_network
 from workbench.report.trace.weights import heaviest, weigh
-from workbench.store import folder as store
-from workbench.store.record import read_run
+from workbench.store import read_run
 
 FILE_NAME = "report.html"
 MAX_REASON_CHARS = 4_000
@@ -120,7 +120,7 @@ def _verdict(window: Window, title: str) -> Iterator[str]:
         caveat = f", with {warnings}"
     badge = tag("b", word + caveat, class_="unknown" if caveat else word)
     yield tag("h1", f"{badge} {escape(title)}")
-    if command := store.command(record.folder):
+    if command := store.recorded_command(record.folder):
         yield tag("p", tag("code", escape(command)))
 
 
@@ -157,7 +157,7 @@ def _small_run(record: Record) -> Iterator[str]:
     yield tag("h2", f"A small run that {'' if record.valid else 'also '}fails")
     yield tag("p", escape(describe_failure(small_run)), style="white-space: pre-wrap")
     yield _failure_diagram(Window(small_run, []))
-    yield tag("p", tag("code", escape(store.command(folder))), class_="note")
+    yield tag("p", tag("code", escape(store.recorded_command(folder))), class_="note")
 
 
 def _failure_diagram(window: Window) -> str:

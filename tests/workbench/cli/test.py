@@ -1,0 +1,153 @@
+"""`./maelstrom test`: runs a test, prints its verdict, and saves its results."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from workbench import store
+from workbench.cli import flags
+from workbench.explain import explain
+from workbench.model import edn
+from workbench.model.finding import Finding
+from workbench.model.history import shorten
+from workbench.model.options import Options
+from workbench.model.record import Record
+from workbench.model.verdict import VERDICT_WORDS
+from workbench.report import html
+from workbench.report.console import GREEN, RED, YELLOW, Console, Progress
+from workbench.report.diagnostics import headline, render
+from workbench.report.drawing import file_text
+from workbench.report.summary import conclusion, results_map, safety_warnings
+from workbench.run.runner import run_test
+from workbench.search import Search
+from workbench.search.trial import Counterexample
+
+# Maelstrom's exit status and last line for each verdict, and the colour that we print it in.
+LAST_LINES = {
+    True: (0, GREEN, "Everything looks good! ヽ(‘ー`)ノ"),  # noqa: RUF001 (Maelstrom's own)
+    False: (1, RED, "Analysis invalid! (ﾉಥ益ಥ）ﾉ ┻━┻"),  # noqa: RUF001
+    None: (2, YELLOW, "Errors occurred during analysis, but no anomalies found. ಠ~ಠ"),
+}
+
+
+def main(argv: list[str]) -> int:
+    """Runs --test-count tests, stopping at the first that is not valid. Returns the exit status."""
+    options = flags.parse(argv)
+    for index in range(options.test_count):
+        if status := _run(nth_test(options, index)):
+            return status
+    return 0
+
+
+def nth_test(options: Options, index: int) -> Options:
+    """Returns the options for one test of a series (0-based): its seed is offset by `index`."""
+    if index == 0:
+        return options
+    seed = options.seed + index
+    # The recorded command must reproduce just this test. The last occurrence of a flag wins.
+    command = flags.add_flags(options.command, "--seed", str(seed), "--test-count", "1")
+    return replace(options, seed=seed, command=command)
+
+
+def _run(options: Options) -> int:
+    console = Console(is_quiet=options.quiet)
+    record = Record(options, store.create_folder(options.workload))
+    nodes = "1 node" if options.node_count == 1 else f"{options.node_count} nodes"
+    console.info("workbench", f"{options.bin} with {nodes}, --seed {options.seed}")
+    for note in options.notes:
+        console.info("workbench", note)
+    search = Search(record, console)
+    search.before()
+    try:
+        verdict = run_test(
+            record, Progress(record, console), None if options.simulate else search.beside
+        )
+    except (AttributeError, TypeError, ValueError):
+        if options.operations:
+            flags.usage_error(f"--operations has a value that is invalid for {options.workload}")
+        raise
+    # Save before explaining, so that a crash there cannot lose the history.
+    disk_error = _save(record, verdict.files)
+    findings = explain(record)
+
+    console.print(f"{edn.pretty(results_map(record))}\n", is_shown=options.verbose)
+    for text in conclusion(record, findings):
+        console.print(text)
+    counterexample = search.after()
+    status = _print_verdict(console, record, findings, counterexample)
+    if options.quiet:
+        Console().print(_one_line_verdict(record, findings, counterexample))
+    if disk_error:
+        raise disk_error
+    store.write_results(record, results_map(record, findings))
+    store.write(record.folder / store.LOG_FILE, "".join(console.log))
+    if _has_report(record):
+        html.write_record(record, findings)
+    console.close()
+    return status
+
+
+def _has_report(record: Record) -> bool:
+    return bool(record.history or not record.valid) and store.wants_report()
+
+
+def _print_verdict(
+    console: Console,
+    record: Record,
+    findings: Sequence[Finding],
+    counterexample: Counterexample | None,
+) -> int:
+    """Prints the location of the results and Maelstrom's last line. Returns the exit status."""
+    is_valid = record.valid and not (counterexample and record.options.strict)
+    status, colour, last_line = LAST_LINES[is_valid]
+    if abort := record.metadata.abort:
+        status, colour = flags.CRASH_STATUS, RED
+        last_line = f"The test was aborted: {headline(abort, record)}"
+    elif record.metadata.interruption and is_valid is None:
+        last_line = "The test was interrupted."
+    hint = "; open its report.html in a browser" if _has_report(record) else ""
+    console.print(f"The results are in {record.folder.relative_to(Path.cwd())}{hint}.\n\n")
+    if counterexample and record.valid:
+        console.print("This run was valid, but the search found a counterexample (above).", YELLOW)
+    elif counterexample:
+        console.print("See the counterexample above.", YELLOW)
+    if is_valid and (warnings := safety_warnings(findings)):
+        console.print(f"Valid, but with {warnings}: see above.", YELLOW)
+    console.print(last_line, colour)
+    console.flush()
+    return status
+
+
+def _one_line_verdict(
+    record: Record, findings: Sequence[Finding], counterexample: Counterexample | None
+) -> str:
+    """Returns the output for --quiet: the verdict and the first reason for it."""
+    verdict = VERDICT_WORDS[record.valid]
+    if record.valid and not counterexample:
+        warnings = safety_warnings(findings)
+        return f"{verdict}, with {warnings}" if warnings else verdict
+    if record.valid:
+        verdict += ", but the search found a counterexample"
+    problems = (render(finding, record) for finding in findings if finding.severity != "note")
+    reason = counterexample.description if counterexample else next(problems, "")
+    return f"{verdict}: {shorten(' '.join(reason.split()))}" if reason else verdict
+
+
+def _save(record: Record, files: Mapping[str, Any]) -> OSError | None:
+    """Writes the run and the checker's files.
+
+    Returns an error such as a full disk instead of raising it, so that the verdict is still shown.
+    """
+    try:
+        store.write_run(record)
+        store.write_results(record, results_map(record))
+        for name, data in files.items():
+            store.write(record.folder / name, file_text(data, record))
+        if not record.options.trial:
+            store.link_latest(record.folder)
+    except OSError as error:
+        return error
+    return None
