@@ -45,6 +45,11 @@ class Overdue(Stop):
     """A simulated node's turn has lasted too long."""
 
 
+def seconds(ns: float) -> str:
+    """Formats a time as seconds with three decimals, without the unit."""
+    return f"{ns / SECOND:.3f}"
+
+
 def milliseconds(ns: float) -> str:
     """Formats a time in ms with about three digits."""
     number = ns / MILLISECOND

@@ -442,7 +442,7 @@ def on_a_terminal(columns: int, *args: str, **environment: str) -> str:
 @pytest.mark.parametrize(
     ("columns", "line"),
     [
-        (80, r"3 of 5 s, \d+ operations, \d+% served, .* ms, n0 leads term 1"),
+        (80, r"3 of 5 s, \d+ operations, \d+% served, .* ms, leader n0 \(term 1\)"),
         (20, r"3 of 5 s, \d+ opera.*"),
     ],
 )
@@ -451,7 +451,7 @@ def test_the_progress_is_one_line_that_fits_the_terminal(columns: int, line: str
     shown = re.findall(r"\r\x1b\[K(\d of 5 s[^\r\n\x1b]*)", out)
     assert any(re.fullmatch(line, text) for text in shown), shown
     assert max(map(len, shown)) < columns
-    assert " of 5 s" not in out[out.index("analyzing") :]  # the line is erased after the run
+    assert " of 5 s" not in out[out.index("Analyzing") :]  # the line is erased after the run
 
 
 def test_check_shows_progress(tmp_path: Path) -> None:
@@ -487,7 +487,7 @@ def test_the_progress_counts_operations_and_shows_the_latest_median() -> None:
     assert progress.line(SECOND, "") == "1 of 60 s, 3 operations, 33% served, 3.0/s, 900 ms"
     ops += history(("read", "ok", 1900, 1902), ("read", "ok", 1900, 1930), ("read", "ok", 0, 1950))
     progress.states["n0"] = State("leader", 7)
-    line = "2 of 60 s, 6 operations, 67% served, 3.0/s, 30 ms, n0 leads term 7, loss: 0.1"
+    line = "2 of 60 s, 6 operations, 67% served, 3.0/s, 30 ms, leader n0 (term 7), loss: 0.1"
     assert progress.line(2 * SECOND, "loss: 0.1") == line
 
 
@@ -512,8 +512,8 @@ def test_the_table_has_a_row_for_each_kind_of_operation() -> None:
         "read          100  100         0            0        0      50     95    100",
         "write           2    1         0            1        0   1,500  1,500  1,500",
         "all           104  101         1            1        1      51     96  1,500",
-        "98.1% of the operations were served. Latencies are in ms, of ok operations.\n"
-        "Rejected counts as served: no such key (error 20), or a cas mismatch (error 22).",
-        "2.50 messages between servers per operation; stable latencies: median 84 ms, maximum "
+        "98.1% of operations were served. Latencies are in ms and cover only ok operations.\n"
+        "Rejected operations (missing key or cas mismatch) count as served.",
+        "Servers exchanged 2.50 messages per operation. Stable latency: median 84 ms, maximum "
         "1,310 ms.",
     ]

@@ -1,4 +1,4 @@
-"""report.html: what a run has is shown, what it lacks is left out, and every text is only text."""
+"""report.html: its sections, its handling of incomplete runs, and escaping."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from test_workbench.support.findings import RENDERING_FAILED, find
 from test_workbench.support.simulated import ECHO, findings, simulate
 from test_workbench.support.terminal import ROOT
 from workbench.cli import report as report_command
+from workbench.clock import MILLISECOND, SECOND
 from workbench.explain import explain
 from workbench.model import edn
 from workbench.model.edn import Keyword
@@ -23,24 +24,22 @@ from workbench.model.record import Record
 from workbench.model.verdict import Verdict, reason, warning
 from workbench.report import html
 from workbench.report.diagnostics import render, rendered
-from workbench.report.html.diagram import diagram
+from workbench.report.html.diagram import message_diagram
 from workbench.report.summary import results_map
 from workbench.store import METADATA_FILE, read_run, write_results, write_run
 from workbench.store.history import to_edn
 
-SECOND = 1_000_000_000
-MILLISECOND = SECOND // 1000
 HOSTILE = "</title></style><script>alert(1)</script><img src=x onerror='alert(2)'>\"&"
 HEADINGS = [
-    "What happened",
+    "Timeline",
     "Messages from 0.000 s to 4.000 s",
-    "Operations of each process",
+    "Operations by process",
     "Files",
 ]
 
 
 class Page(HTMLParser):
-    """A page, read back: its tags, headings and words."""
+    """The tags, headings, classes and text of a run's report."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
@@ -62,18 +61,18 @@ class Page(HTMLParser):
             self.headings[-1] = data
 
 
-def operations(count: int, took: int = 10 * MILLISECOND, step: int = SECOND) -> list[Op]:
-    """Broadcasts of two processes, one after the other."""
+def operations(count: int, latency: int = 10 * MILLISECOND, step: int = SECOND) -> list[Op]:
+    """Returns the events of sequential broadcasts that alternate between two processes."""
     events: list[Op] = []
     for number in range(count):
         at, process = number * step, number % 2
-        for type, time in ("invoke", at), ("ok", at + took):
+        for type, time in ("invoke", at), ("ok", at + latency):
             events.append(Op(process, type, "broadcast", number, time, len(events)))
     return events
 
 
-def run(folder: Path, events: Iterable[Op], verdict: Verdict | None = None) -> Path:
-    """Writes a history, and the results as a run's."""
+def write_history(folder: Path, events: Iterable[Op], verdict: Verdict | None = None) -> Path:
+    """Writes history.edn and, given a verdict, results.edn."""
     (folder / "history.edn").write_text("".join(f"{to_edn(op)}\n" for op in events))
     if verdict:
         results = {
@@ -93,7 +92,8 @@ def save(record: Record) -> list[Finding]:
     return found
 
 
-def add_messages(folder: Path, type: str = "gossip") -> None:
+def add_messages(folder: Path, type: str = "gossip", count: int = 5) -> None:
+    """Writes a journal with one undelivered message per second."""
     lines = [
         {
             "id": n,
@@ -104,7 +104,7 @@ def add_messages(folder: Path, type: str = "gossip") -> None:
             "type": type,
             "body": {"type": type, "value": n},
         }
-        for n in range(5)
+        for n in range(count)
     ]
     (folder / "messages.jsonl").write_text("".join(f"{json.dumps(line)}\n" for line in lines))
 
@@ -114,9 +114,11 @@ def add_roles(folder: Path, cause: str = "elected") -> None:
     (folder / "node-logs" / "n0.log").write_text(f" 0.000  n0 term 7: leader, {cause}\n")
 
 
-def test_all_parts_of_a_run_are_shown(tmp_path: Path) -> None:
+def test_complete_run_has_all_sections(tmp_path: Path) -> None:
     fault = Op("nemesis", "info", "start-partition", None, 3 * SECOND, 100)
-    run(tmp_path, [*operations(5), fault], Verdict.of(True, {"stable-latencies": {0.5: 41, 1: 97}}))
+    write_history(
+        tmp_path, [*operations(5), fault], Verdict.of(True, {"stable-latencies": {0.5: 41, 1: 97}})
+    )
     add_messages(tmp_path)
     add_roles(tmp_path)
     html.write(tmp_path)
@@ -132,10 +134,10 @@ def test_all_parts_of_a_run_are_shown(tmp_path: Path) -> None:
     ("name", "heading"), [("history.edn", 0), ("messages.jsonl", 1), ("node-logs/n0.log", None)]
 )
 @pytest.mark.parametrize("content", [None, "[1", "\0{]"])
-def test_a_missing_or_faulty_file_leaves_out_only_its_part(
+def test_missing_or_corrupt_file_omits_only_its_sections(
     tmp_path: Path, name: str, heading: int | None, content: str | None
 ) -> None:
-    run(tmp_path, operations(5), Verdict.of(True, {}))
+    write_history(tmp_path, operations(5), Verdict.of(True, {}))
     add_messages(tmp_path)
     add_roles(tmp_path)
     (tmp_path / name).unlink()
@@ -149,8 +151,8 @@ def test_a_missing_or_faulty_file_leaves_out_only_its_part(
     assert ("leader" in report.classes) == (name == "messages.jsonl")
 
 
-def test_a_history_that_is_cut_off_is_shown_up_to_there(tmp_path: Path) -> None:
-    run(tmp_path, operations(3)[:-1])
+def test_truncated_history_is_shown(tmp_path: Path) -> None:
+    write_history(tmp_path, operations(3)[:-1])
     with (tmp_path / "history.edn").open("a") as file:
         file.write("{:type :ok, :f :broad")
     html.write(tmp_path)
@@ -158,7 +160,7 @@ def test_a_history_that_is_cut_off_is_shown_up_to_there(tmp_path: Path) -> None:
     assert "broadcast 2\nunknown" in report.text and "unknown" in report.classes
 
 
-def test_only_the_folder_of_a_run_gets_a_page(tmp_path: Path) -> None:
+def test_folder_without_a_run_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError, match="not a run's folder"):
         html.write(tmp_path)
     assert not [*tmp_path.iterdir()]
@@ -170,36 +172,26 @@ def test_findings_are_shown_and_their_events_marked(tmp_path: Path) -> None:
         reason("duplicate-id", events[5], events[7], values=[1]),
         warning("always-nil"),
     ]
-    run(tmp_path, events, Verdict.of(False, {}, found))
+    write_history(tmp_path, events, Verdict.of(False, {}, found))
     add_messages(tmp_path)
     html.write(tmp_path)
     report = Page(tmp_path)
     assert all(render(finding, read_run(tmp_path)) in report.text for finding in found)
     assert "Warning: " in report.text and RENDERING_FAILED not in report.text
-    assert {"invalid", "named"} <= {*report.classes}
+    assert {"invalid", "anomaly"} <= {*report.classes}
 
 
-def test_messages_are_those_around_the_first_reason(tmp_path: Path) -> None:
+def test_run_without_metadata_shows_the_messages_around_the_first_finding(tmp_path: Path) -> None:
     events = operations(200)
-    run(tmp_path, events, Verdict.of(False, {}, [reason("future-read", events[200], values=[1])]))
-    lines = [
-        {
-            "id": n,
-            "src": "c1",
-            "dest": "n1",
-            "sent": n * SECOND,
-            "received": [n * SECOND],
-            "type": "read",
-            "body": {},
-        }
-        for n in range(200)
-    ]
-    (tmp_path / "messages.jsonl").write_text("".join(f"{json.dumps(line)}\n" for line in lines))
+    write_history(
+        tmp_path, events, Verdict.of(False, {}, [reason("future-read", events[200], values=[1])])
+    )
+    add_messages(tmp_path, count=200)
     html.write(tmp_path)
     assert "Messages from 85.000 s to 144.000 s" in Page(tmp_path).headings
 
 
-def test_a_failed_run_first_shows_the_messages_that_contradict_each_other(
+def test_failed_run_starts_with_the_messages_of_its_anomaly(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("MAELSTROM_REPORT")
@@ -207,17 +199,17 @@ def test_a_failed_run_first_shows_the_messages_that_contradict_each_other(
     record = simulate(tmp_path, program, "-w broadcast --node-count 3 --time-limit 5 -- no-gossip")
     save(record)
     html.write(record.folder)
-    drawn = Page(record.folder)
-    assert drawn.headings[0] == "Messages related to the first anomaly"
-    assert drawn.classes.count("marked") == 4  # a broadcast and a read, each with its reply
+    report = Page(record.folder)
+    assert report.headings[0] == "Messages related to the first anomaly"
+    assert report.classes.count("marked") == 4  # a broadcast and a read, each with its reply
 
 
-def test_a_text_to_several_nodes_has_one_label() -> None:
+def test_message_to_several_nodes_has_one_label() -> None:
     sent = [
         Envelope(id, "n0", f"n{id}", id, "gossip", '{"type": "gossip"}', [id * MILLISECOND])
         for id in (1, 2, 3)
     ]
-    drawing = diagram(sent)
+    drawing = message_diagram(sent)
     assert (drawing.count('class="label"'), drawing.count('class="arrow"')) == (1, 3)
 
 
@@ -241,7 +233,7 @@ def test_raft_finding_links_to_its_page(tmp_path: Path) -> None:
     folder = tmp_path / "lin-kv" / "1"
     folder.mkdir(parents=True)
     finding = Finding("vote-once", nodes=["n0", "n1", "n2"], details={"term": 1})
-    run(folder, operations(1), Verdict.of(False, {}, [finding]))
+    write_history(folder, operations(1), Verdict.of(False, {}, [finding]))
     assert "why/" not in html.write(folder).read_text()
     (tmp_path / "why").mkdir()
     (tmp_path / "why" / "vote-once.html").touch()
@@ -250,7 +242,7 @@ def test_raft_finding_links_to_its_page(tmp_path: Path) -> None:
 
 def test_results_without_findings_show_their_invalid_parts(tmp_path: Path) -> None:
     """Maelstrom's own results have no findings."""
-    run(tmp_path, operations(2))
+    write_history(tmp_path, operations(2))
     (tmp_path / "results.edn").write_text(
         "{:stats {:valid? true, :count 4}, :workload {:valid? false, :lost [17]}, :valid? false}"
     )
@@ -258,7 +250,7 @@ def test_results_without_findings_show_their_invalid_parts(tmp_path: Path) -> No
     assert "workload {:lost [17]}" in Page(tmp_path).text
 
 
-def test_every_text_of_a_file_is_only_text(tmp_path: Path) -> None:
+def test_all_text_from_the_run_is_escaped(tmp_path: Path) -> None:
     harmless, hostile = tmp_path / "1", tmp_path / "2"
     for folder, text, name in (harmless, "x", "x"), (hostile, HOSTILE, "<img/src=x>"):
         folder.mkdir()
@@ -270,7 +262,7 @@ def test_every_text_of_a_file_is_only_text(tmp_path: Path) -> None:
         found = [
             make("echo-mismatch", events[2], values=[text, text]) for make in (reason, warning)
         ]
-        run(folder, events, Verdict.of(False, {}, found))
+        write_history(folder, events, Verdict.of(False, {}, found))
         add_messages(folder, text)
         add_roles(folder, text)
         (folder / f"{name.replace('/', ' ')}.log").touch()
@@ -280,33 +272,33 @@ def test_every_text_of_a_file_is_only_text(tmp_path: Path) -> None:
     assert report.text.count("alert(1)") > 10
 
 
-def test_a_stretch_of_time_is_drawn_alone(
+def test_from_and_to_select_a_time_range(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    run(tmp_path, operations(10), Verdict.of(True, {}))
+    write_history(tmp_path, operations(10), Verdict.of(True, {}))
     add_messages(tmp_path)
     assert report_command.main([str(tmp_path), "--from", "2.5", "--to", "4.5"]) == 0
     assert capsys.readouterr().out == f"{tmp_path / html.FILE_NAME}\n"
     report = Page(tmp_path)
     assert report.headings[:2] == [
-        "What happened from 2.500 s to 4.500 s",
+        "Timeline from 2.500 s to 4.500 s",
         "Messages from 3.000 s to 4.000 s",
     ]
     shown = [number for number in range(10) if f"broadcast {number}\n" in report.text]
     assert shown == [3, 4]
 
 
-def test_the_page_of_a_long_run_stays_small_and_shows_the_slow_operation(tmp_path: Path) -> None:
-    events = operations(15_000, took=MILLISECOND, step=2 * MILLISECOND)
+def test_report_of_a_long_run_is_small_but_shows_the_slowest_operation(tmp_path: Path) -> None:
+    events = operations(15_000, latency=MILLISECOND, step=2 * MILLISECOND)
     slow = Op(7, "invoke", "broadcast", 77_777, 0, 30_000)
     events += [slow, Op(7, "ok", "broadcast", 77_777, 90 * SECOND, 30_001)]
-    html.write(run(tmp_path, events))
+    html.write(write_history(tmp_path, events))
     assert (tmp_path / html.FILE_NAME).stat().st_size < 1_000_000
     assert "broadcast 77777\nok after 90,000 ms" in Page(tmp_path).text
 
 
-def test_what_a_node_wrote_is_drawn_between_the_messages(tmp_path: Path) -> None:
-    add_messages(run(tmp_path, operations(5)))
+def test_diagram_shows_log_lines_but_no_stack_traces(tmp_path: Path) -> None:
+    add_messages(write_history(tmp_path, operations(5)))
     add_roles(tmp_path, "at last")
     (tmp_path / "node-logs" / "n1.log").write_text(
         "0.0  --- n1: start 1\n2.5  I have 7\n2.5  Envelope {7}\n2.6  goroutine 1 [running]:\n"

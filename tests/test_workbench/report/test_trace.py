@@ -1,4 +1,4 @@
-"""The listing tells a run in a few lines, and leaves out what says least of its failure."""
+"""Selecting the messages that explain a failure, and formatting them as a trace."""
 
 from __future__ import annotations
 
@@ -18,18 +18,20 @@ from workbench.model.history import Op
 from workbench.model.journal import Envelope, Journal
 from workbench.model.options import Options
 from workbench.model.record import Metadata, Record
-from workbench.report.trace import Line, build_trace, format_trace
-from workbench.report.trace.wording import words
+from workbench.report.trace import Line, build_trace, format_message, format_trace
 
+# Sender, receiver, times of sending and arrival in ms (0 if it never arrives), body, and the fault
+# that dropped the message.
 Message = tuple[str, str, int, int, dict[str, Any], str]
+# Process, type, f, value, and time in ms.
+Event = tuple[int | str, str, str, Any, int]
 
 
-def parsed(command: str) -> Options:
+def options(command: str) -> Options:
     return flags.parse([*command.split(), "--bin", f"{ROOT}/raft.py", "--node-count", "5"])
 
 
-def journal(*sent: Message) -> list[Envelope]:
-    """Makes messages from their sender, receiver, times in ms, body, and what lost them."""
+def envelopes(*sent: Message) -> list[Envelope]:
     return [
         Envelope(
             id,
@@ -47,30 +49,26 @@ def journal(*sent: Message) -> list[Envelope]:
     ]
 
 
-def listing_lines(
-    folder: Path, command: str, sent: list[Message], events: Sequence[tuple[Any, ...]], why: Finding
+def failure_trace(
+    folder: Path, command: str, sent: list[Message], events: Sequence[Event], anomaly: Finding
 ) -> list[str]:
-    """Returns the listing of a run, whose reason names its first and its last operation.
-
-    An event has the client's number, or the nemesis, then a type, f, a value, and a time in ms.
-    """
+    """Returns the trace of a run whose anomaly involves its first and its last operation."""
     history = [
         Op(process, type, f, value, ms * MILLISECOND, index)
         for index, (process, type, f, value, ms) in enumerate(events)
     ]
-    reason = replace(why, operations=[0, len(events) - 1])
+    reason = replace(anomaly, operations=[0, len(events) - 1])
     clients = [f"c{op.process}" if isinstance(op.process, int) else "" for op in history]
     others = {name for message in sent for name in message[:2] if name[0] == "c"}
     metadata = Metadata(checker_findings=[reason], clients=[*clients, *others])
     sent = sorted(sent, key=lambda message: message[2])
-    run = Record(parsed(command), folder, history, Journal(journal(*sent)), metadata)
+    run = Record(options(command), folder, history, Journal(envelopes(*sent)), metadata)
     return format_trace(build_trace(run))
 
 
-def test_a_listing_tells_what_matters(tmp_path: Path) -> None:
-    """n0 answers its client before n1 has the write, and a read at n1 comes first."""
-    opts = parsed("-w lin-kv")
-    sent = journal(
+def test_delays_drops_stale_reads_and_repeats_are_annotated(tmp_path: Path) -> None:
+    """n0 acknowledges a write before it reaches n1, and a read at n1 misses it."""
+    sent = envelopes(
         ("c0", "n0", 1, 2, {"type": "init", "msg_id": 1}, ""),
         ("c1", "n0", 10, 11, {"type": "write", "msg_id": 1, "key": 0, "value": 3}, ""),
         ("n0", "n1", 11, 31, {"type": "copy", "key": 0, "value": 3}, ""),
@@ -85,22 +83,22 @@ def test_a_listing_tells_what_matters(tmp_path: Path) -> None:
         ("seq-kv", "n1", 32, 32, {"type": "read_ok", "in_reply_to": 1, "value": 2}, ""),
         *(("n2", "n1", ms, ms, {"type": "beat", "count": ms}, "") for ms in range(40, 60)),
     )
-    run = Record(opts, tmp_path, [], Journal(sent), Metadata(clients=["c1", "c2"]))
+    run = Record(options("-w lin-kv"), tmp_path, [], Journal(sent), Metadata(clients=["c1", "c2"]))
     assert format_trace(build_trace(run)) == [
         "   0.010  c1 → n0      write key=0 value=3",
         "   0.011  n0 → n1      copy key=0 value=3  (arrives at 0.031)",
-        "          n0 → n2      copy key=0 value=3  ✗ partition",
+        "          n0 → n2      copy key=0 value=3  ✗ dropped (partition)",
         "          n0 → c1      write_ok",
         '   0.020  c2 → n1      read key=0  → error 20 "none"',
         "   0.025  n0 → n1      copy key=1 value=4  (arrives at 0.026)",
         "   0.030  n2 → seq-kv  write key=0 value=3  → write_ok",
-        "   0.032  n1 → seq-kv  read key=0  → read_ok value=2  (an old value, as seq-kv may give)",
-        "   0.040  n2 → n1      beat count=40  (and 19 like it until 0.059)",
+        "   0.032  n1 → seq-kv  read key=0  → read_ok value=2  (stale, which seq-kv allows)",
+        "   0.040  n2 → n1      beat count=40  (and 19 similar until 0.059)",
     ]
 
 
-def test_of_a_long_run_the_lines_stay_that_say_most_of_the_failure(tmp_path: Path) -> None:
-    """n0 sends 7 to n1 and n2 only once, and a partition loses one of these messages."""
+def test_long_trace_keeps_the_messages_that_carry_the_lost_value(tmp_path: Path) -> None:
+    """n0 sends 7 to n1 and n2 only once, and a partition drops one of these messages."""
     others = [(10 * number, 20 + number) for number in range(1, 30) if number != 15]  # ms, element
     sent: list[Message] = [
         ("c1", "n0", 150, 150, {"type": "add", "msg_id": 7, "element": 7}, ""),
@@ -115,32 +113,32 @@ def test_of_a_long_run_the_lines_stay_that_say_most_of_the_failure(tmp_path: Pat
         ("c2", "n2", 400, 400, {"type": "read", "msg_id": 9}, ""),
         ("n2", "c2", 401, 401, {"type": "read_ok", "in_reply_to": 9, "value": [1, 2]}, ""),
     ]
-    events: list[tuple[Any, ...]] = [
+    events: list[Event] = [
         (1, "invoke", "add", 7, 150),
         (1, "ok", "add", 7, 151),
         ("nemesis", "info", "stop-partition", Keyword("network-healed"), 300),
         (2, "invoke", "read", None, 400),
         (2, "ok", "read", [1, 2], 401),
     ]
-    why = Finding("lost-element", values=[7])
-    assert listing_lines(tmp_path, "-w g-set", sent, events, why) == [
-        "        ... 15 more: add, merge",
+    anomaly = Finding("lost-element", values=[7])
+    assert failure_trace(tmp_path, "-w g-set", sent, events, anomaly) == [
+        "        ... 15 omitted: add, merge",
         "▶  0.150  c1 → n0  add element=7",
         "   0.151  n0 → n1  merge elements=[7]",
-        "          n0 → n2  merge elements=[7]  ✗ partition",
+        "          n0 → n2  merge elements=[7]  ✗ dropped (partition)",
         "▶  0.151  n0 → c1  add_ok",
-        "        ... 16 more: add, merge",
-        "   0.300           --- the partition ends",
-        "   0.400  n2       --- got nothing with 7 from other nodes since 0.150",
+        "        ... 16 omitted: add, merge",
+        "   0.300           --- partition ends",
+        "   0.400  n2       --- received no message containing 7 from other nodes since 0.150",
         "▶  0.400  c2 → n2  read  → read_ok value=[1,2]",
     ]
 
 
-def test_a_change_of_the_same_key_stays_near_the_contradiction(tmp_path: Path) -> None:
+def test_long_trace_keeps_writes_to_the_key_of_the_anomaly(tmp_path: Path) -> None:
     """n1 reads key 1 for a cas, and writes it later. c2 and c4 write the key in between.
 
-    All values are small, so each of them is also in many messages about another key. A node's work
-    is shown with its request, and a request with its work. A cas that failed matters less.
+    The anomaly's values also occur in many messages about key 0. A request is kept together with
+    the messages that its node exchanges meanwhile, and the failed cas is omitted.
     """
     sent: list[Message] = []
     for ms in range(0, 100, 2):
@@ -169,23 +167,23 @@ def test_a_change_of_the_same_key_stays_near_the_contradiction(tmp_path: Path) -
         ("c3", "n3", 97, 97, {"type": "read", "msg_id": 1001, "key": 1}, ""),
         ("n3", "c3", 97, 97, {"type": "read_ok", "in_reply_to": 1001, "value": 3}, ""),
     ]
-    events = [
+    events: list[Event] = [
         (1, "invoke", "cas", [1, [2, 3]], 41),
         (1, "ok", "cas", [1, [2, 3]], 59),
         (3, "invoke", "read", [1, None], 97),
         (3, "ok", "read", [1, 3], 97),
     ]
-    why = Finding("non-linearizable", keys=[1], values=[3, 2])
-    assert listing_lines(tmp_path, "-w lin-kv", sent, events, why) == [
-        "        ... 20 more: write, write_ok",
+    anomaly = Finding("non-linearizable", keys=[1], values=[3, 2])
+    assert failure_trace(tmp_path, "-w lin-kv", sent, events, anomaly) == [
+        "        ... 20 omitted: write, write_ok",
         "   0.038  c9 → n2      write key=0 value=3  → write_ok",
         "   0.040  c9 → n2      write key=0 value=0  → write_ok",
         "▶  0.041  c1 → n1      cas key=1 from=2 to=3",
         "          n1 → lin-kv  read key=1  → read_ok value=2",
         "   0.042  c9 → n2      write key=0 value=2  → write_ok",
-        "        ... 2 more: write",
+        "        ... 2 omitted: write",
         "   0.047  c2 → n2      write key=1 value=4  → write_ok",
-        "        ... 2 more: write",
+        "        ... 2 omitted: write",
         "   0.051  c4 → n4      reset",
         "          n4 → lin-kv  write key=1 value=2",
         "   0.052  c9 → n2      write key=0 value=2  → write_ok",
@@ -193,80 +191,71 @@ def test_a_change_of_the_same_key_stays_near_the_contradiction(tmp_path: Path) -
         "          n4 → c4      reset_ok",
         "   0.054  c9 → n2      write key=0 value=4  → write_ok",
         "   0.055  n1 → lin-kv  write key=1 value=3  → write_ok",
-        "        ... 2 more: write",
+        "        ... 2 omitted: write",
         "▶  0.059  n1 → c1      cas_ok",
-        "        ... 2 more: write",
+        "        ... 2 omitted: write",
         "   0.063  n1 → n0      hint",
-        "        ... 16 more: write, idle, cas",
+        "        ... 16 omitted: write, idle, cas",
         "   0.092  c9 → n2      write key=0 value=2  → write_ok",
         "   0.094  c9 → n2      write key=0 value=4  → write_ok",
         "   0.096  c9 → n2      write key=0 value=1  → write_ok",
-        "   0.097  n3           --- got nothing from other nodes since 0.041",
+        "   0.097  n3           --- received no messages from other nodes since 0.041",
         "▶  0.097  c3 → n3      read key=1  → read_ok value=3",
     ]
 
 
-def test_a_copy_that_comes_after_the_answer_is_told(tmp_path: Path) -> None:
-    """Equal reads share a line, and long lists have only the values in question."""
+def test_message_that_arrives_after_the_reply_is_annotated(tmp_path: Path) -> None:
+    """Also, identical reads are folded, and a long list shows only the anomaly's value."""
     many = [[number, number + 30] for number in range(40)]
     sent: list[Message] = [
         ("c1", "n1", 10, 10, {"type": "add", "msg_id": 1, "element": 77}, ""),
         ("n1", "n2", 10, 25, {"type": "copy", "all": [*many, [40, 77], *many]}, ""),
         ("n1", "c1", 11, 11, {"type": "add_ok", "in_reply_to": 1}, ""),
-        *(
-            (f"c{4 + ms % 2}", f"n{3 + ms % 2}", ms, ms, {"type": "read", "msg_id": ms}, "")
-            for ms in range(12, 20)
-        ),
-        *(
-            (
-                f"n{3 + ms % 2}",
-                f"c{4 + ms % 2}",
-                ms,
-                ms,
-                {"type": "read_ok", "in_reply_to": ms, "value": []},
-                "",
-            )
-            for ms in range(12, 20)
-        ),
         ("c2", "n2", 20, 21, {"type": "read", "msg_id": 1}, ""),
         ("n2", "c2", 21, 30, {"type": "read_ok", "in_reply_to": 1, "value": []}, ""),
     ]
-    events: list[tuple[Any, ...]] = [
+    for ms in range(12, 20):
+        client, node = ("c5", "n4") if ms % 2 else ("c4", "n3")
+        sent += [
+            (client, node, ms, ms, {"type": "read", "msg_id": ms}, ""),
+            (node, client, ms, ms, {"type": "read_ok", "in_reply_to": ms, "value": []}, ""),
+        ]
+    events: list[Event] = [
         (1, "invoke", "add", 77, 10),
         (1, "ok", "add", 77, 11),
         (2, "invoke", "read", None, 20),
         (2, "ok", "read", [], 30),
     ]
-    why = Finding("lost-element", values=[77])
-    assert listing_lines(tmp_path, "-w g-set", sent, events, why) == [
+    anomaly = Finding("lost-element", values=[77])
+    assert failure_trace(tmp_path, "-w g-set", sent, events, anomaly) == [
         "▶  0.010  c1 → n1  add element=77",
-        "          n1 → n2  copy all=[…,[40,77],…]  (arrives at 0.025, after n2 answered c2)",
+        "          n1 → n2  copy all=[…,[40,77],…]  (arrives at 0.025, after n2 replied to c2)",
         "▶  0.011  n1 → c1  add_ok",
-        "   0.012  c4 → n3  read  → read_ok value=[]  (and 7 more until 0.019, at n3 n4)",
-        "   0.020  n2       --- got nothing from other nodes since 0.010",
+        "   0.012  c4 → n3  read  → read_ok value=[]  (and 7 more until 0.019, sent to n3 n4)",
+        "   0.020  n2       --- received no messages from other nodes since 0.010",
         "▶  0.020  c2 → n2  read  → read_ok value=[]",
     ]
 
 
-def test_a_request_that_the_network_delivers_twice_is_told(tmp_path: Path) -> None:
+def test_duplicated_write_is_shown(tmp_path: Path) -> None:
     write = {"type": "write", "key": 0, "value": 3}
-    sent = journal(("n1", "n0", 10, 11, write, ""), ("n1", "n0", 12, 13, {"type": "beat"}, ""))
+    sent = envelopes(("n1", "n0", 10, 11, write, ""), ("n1", "n0", 12, 13, {"type": "beat"}, ""))
     for message in sent:
         message.received_at.append(50 * MILLISECOND)
     history = [Op(1, "invoke", "write", [0, 3], 0, 0)]
-    run = Record(parsed("-w lin-kv"), tmp_path, history, Journal(sent))
+    run = Record(options("-w lin-kv"), tmp_path, history, Journal(sent))
     assert format_trace(build_trace(run))[2:] == [
-        "   0.050  n0       --- got this a second time from n1: write key=0 value=3"
+        "   0.050  n0       --- received a duplicate from n1: write key=0 value=3"
     ]
 
 
-def test_a_long_list_of_objects_is_counted() -> None:
+def test_long_list_of_objects_is_reduced_to_its_length() -> None:
     entries = [{"term": 1, "request": {"type": "write", "key": key}} for key in range(9)]
-    (sent,) = journal(("n0", "n1", 1, 2, {"type": "append", "entries": entries, "term": 1}, ""))
-    assert words(sent, 120, {"1"}) == "append entries=[9 objects] term=1"
+    (sent,) = envelopes(("n0", "n1", 1, 2, {"type": "append", "entries": entries, "term": 1}, ""))
+    assert format_message(sent, 120, {"1"}) == "append entries=[9 objects] term=1"
 
 
-def test_the_lightest_lines_are_left_out() -> None:
+def test_lightest_lines_are_omitted() -> None:
     weights = {3: math.inf, 4: 0.2, 6: 0.3, 20: 0.01, 30: math.inf}
     lines = [
         Line(
@@ -275,13 +264,13 @@ def test_the_lightest_lines_are_left_out() -> None:
         for number in range(40)
     ]
     assert format_trace(lines) == [
-        "        ... 3 more: beat",
+        "        ... 3 omitted: beat",
         "▶  0.003  n0  beat 3",
         "   0.004  n0  beat 4",
         "   0.005  n0  beat 5",
         "   0.006  n0  beat 6",
-        "        ... 23 more: beat",
+        "        ... 23 omitted: beat",
         "▶  0.030  n0  beat 30",
-        "        ... 9 more: beat",
+        "        ... 9 omitted: beat",
     ]
     assert len(format_trace(lines[:30])) == 30

@@ -53,7 +53,7 @@ def example(code: Code, *messages: int, severity: Severity = "reason", **details
     return Finding(code, severity, ["n0"], messages=[*messages], details=details)
 
 
-def reply(case: str, type: str, output: str, **details: Any) -> Finding:
+def bad_reply(case: str, type: str, output: str, **details: Any) -> Finding:
     return example(
         "malformed-reply", severity="warning", case=case, type=type, output=output, **details
     )
@@ -63,7 +63,7 @@ def exited(status: int, *stderr: str) -> Finding:
     return exit_failure("n0", status, stderr, "/me/node").finding
 
 
-def unsimulated(case: str, **details: Any) -> Finding:
+def cannot_simulate(case: str, **details: Any) -> Finding:
     finding = example("cannot-simulate", case=case, **details)
     return replace(finding, nodes=[]) if "program" in details else finding
 
@@ -80,15 +80,17 @@ FINDINGS = [
     ),
     example("no-election", wait=6 * SECOND, received=120),
     protocol.validate(protocol.message("c1", src="n1"), "n1"),
-    reply("wrong-type", "init", '{"type": "ok"}', expected_type="init_ok", expected=INIT_OK),
-    reply("missing-field", "read", '{"Value": 1}', field="value", spelling="Value"),
-    reply("extra-fields", "write", '{"key": 0, "value": 1}', fields=["key", "value"]),
-    reply("not-an-integer", "read", '{"value": 1.0}', field="value"),
-    reply("not-an-object", "poll", '{"msgs": []}', field="msgs"),
-    reply("not-a-list", "read", '{"messages": {}}', field="messages", is_empty_object=True),
-    reply("not-a-log", "poll", '{"msgs": {"9": [4]}}', field="9"),
-    reply("micro-op", "txn", '{"txn": [7]}', micro_op="7", read='["r", key, list]', write="append"),
-    reply("error-code", "cas", '{"type": "error"}'),
+    bad_reply("wrong-type", "init", '{"type": "ok"}', expected_type="init_ok", expected=INIT_OK),
+    bad_reply("missing-field", "read", '{"Value": 1}', field="value", spelling="Value"),
+    bad_reply("extra-fields", "write", '{"key": 0, "value": 1}', fields=["key", "value"]),
+    bad_reply("not-an-integer", "read", '{"value": 1.0}', field="value"),
+    bad_reply("not-an-object", "poll", '{"msgs": []}', field="msgs"),
+    bad_reply("not-a-list", "read", '{"messages": {}}', field="messages", is_empty_object=True),
+    bad_reply("not-a-log", "poll", '{"msgs": {"9": [4]}}', field="9"),
+    bad_reply(
+        "micro-op", "txn", '{"txn": [7]}', micro_op="7", read='["r", key, list]', write="append"
+    ),
+    bad_reply("error-code", "cas", '{"type": "error"}'),
     exited(0),
     exited(-11, "starting", "out of memory"),
     exited(1, "Traceback (most recent call last):", '  File "/me/node", line 7', "KeyError: 1"),
@@ -102,14 +104,14 @@ FINDINGS = [
     example("cannot-start", program="/me/node", case="no-constant", names=["SIZE"]),
     example("setup-timeout", type="init", timeout=10.0, expected=INIT_OK),
     example("line-too-long", limit=200_000_000),
-    unsimulated("not-python", program="/me/node"),
-    unsimulated("no-node-py", program="/me/node"),
-    unsimulated("thread"),
-    unsimulated("sleep", seconds=0.5),
-    unsimulated("slow-handler", function="echo", location="echo.py:7", seconds=5.2),
-    unsimulated("blocked-handler"),
-    unsimulated("message-flood", limit=20_000),
-    unsimulated("timer-flood", limit=20_000),
+    cannot_simulate("not-python", program="/me/node"),
+    cannot_simulate("no-node-py", program="/me/node"),
+    cannot_simulate("thread"),
+    cannot_simulate("sleep", seconds=0.5),
+    cannot_simulate("slow-handler", function="echo", location="echo.py:7", seconds=5.2),
+    cannot_simulate("blocked-handler"),
+    cannot_simulate("message-flood", limit=20_000),
+    cannot_simulate("timer-flood", limit=20_000),
     example("unknown-operation", workload="echo", operation="[0 0 :read nil]"),
     example("write-failed", file="stdout", error="Broken pipe"),
     example("deadlock"),

@@ -1,1 +1,11 @@
-"""Everything that the user reads: diagnostics, traces, the console and the HTML report."""
+"""Everything that the user reads.
+
+console      log lines and the progress line, while a test runs
+summary      the table and the findings that are printed after it
+diagnostics  the wording of each finding
+witness      the operations and messages that prove a failure
+selection    the other messages that help to explain it
+trace        those messages as text
+drawing      SVG drawings of anomalies
+html         report.html
+"""

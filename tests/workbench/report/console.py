@@ -1,4 +1,4 @@
-"""Shows a run in the terminal: Jepsen's log lines, and a progress line."""
+"""Console output during a run: Jepsen-style log lines and a progress line."""
 
 from __future__ import annotations
 
@@ -20,34 +20,33 @@ from workbench.run.observer import Observer
 from workbench.store.history import to_txt
 from workbench.store.roles import State, leader, parse_state
 
-LATENCY_WINDOW_OPS = 20  # the progress line shows the median of this many latest latencies
+LATENCY_WINDOW = 20  # the progress line shows the median latency of the last 20 operations
 GREEN, RED, YELLOW = "\x1b[32m", "\x1b[31m", "\x1b[33m"
-MAX_OPERATION_CHARS = 300
 
 
 class Console:
-    """Prints lines to stdout in Jepsen's format, and the progress.
+    """Prints log lines and progress to stdout, and keeps a copy of the lines for the run's log.
 
-    On a terminal, the progress is a single line that is updated in place. Elsewhere it is a new
-    log line every few seconds. `lost` is the first error of writing to stdout; after it the
-    console prints nothing. A closed stdout must not cost the run its results.
+    On a terminal, progress is a single line that is updated in place. Otherwise it is logged every
+    few seconds. If a write fails, the console goes silent and defers the error to `close`, so that
+    a closed pipe does not prevent the results from being saved.
     """
 
     def __init__(self, is_quiet: bool = False) -> None:
-        self._is_quiet = is_quiet  # prints nothing
-        self.log: list[str] = []  # all lines, including the hidden ones
+        self._is_quiet = is_quiet
+        self.log: list[str] = []  # includes lines that were not shown
         self._out = sys.stdout  # a simulated node redirects sys.stdout during its turns
         self._is_terminal = self._out.isatty() and os.environ.get("TERM") != "dumb"
         # NO_COLOR: see https://no-color.org
         self._has_colours = self._is_terminal and not os.environ.get("NO_COLOR")
         self._progress = ""
         self.progress_interval = 0.2 if self._is_terminal else 5.0  # seconds
-        self.lost: OSError | None = None
+        self.write_error: OSError | None = None
 
     def info(self, thread: str, text: str) -> None:
-        """Prints a line like those of Jepsen's log."""
-        now = f"{datetime.now(timezone.utc):%Y-%m-%d %H:%M:%S,%f}"[:-3]
-        self.print(f"{now}{{GMT}}\tINFO\t[{thread}] {text}")
+        """Prints a line in the format of Jepsen's log."""
+        timestamp = f"{datetime.now(timezone.utc):%Y-%m-%d %H:%M:%S,%f}"[:-3]
+        self.print(f"{timestamp}{{GMT}}\tINFO\t[{thread}] {text}")
 
     def print(self, text: str = "", colour: str = "", is_shown: bool = True) -> None:
         """Prints text above the progress line; the colour is used only on a terminal."""
@@ -60,10 +59,10 @@ class Console:
         self._write(f"{clear}{text}\n{self._progress}", flush=self._is_terminal)
 
     def progress(self, text: str) -> None:
-        """Shows the progress; an empty text removes the line."""
+        """Updates the progress line. An empty string clears it."""
         if self._is_terminal:
-            # A wider text would wrap into a second line that is never overwritten. The last column
-            # stays free, because some terminals wrap as soon as it is filled.
+            # A wrapped line could not be overwritten. Leave the last column empty,
+            # because some terminals wrap as soon as it is filled.
             text = text[: shutil.get_terminal_size().columns - 1]
             self._write(f"\r\x1b[K{text}", flush=True)
             self._progress = text
@@ -77,40 +76,41 @@ class Console:
             self.progress(text)
 
     def flush(self) -> None:
-        """Flushes stdout."""
         self._write("", flush=True)
 
     def close(self) -> None:
         """Raises OSError if some of the output could not be printed."""
-        if self.lost:
-            raise OSError(self.lost.errno, self.lost.strerror, "stdout") from self.lost
+        if self.write_error:
+            raise OSError(
+                self.write_error.errno, self.write_error.strerror, "stdout"
+            ) from self.write_error
 
     def _write(self, text: str, flush: bool) -> None:
-        if self.lost or self._is_quiet:
+        if self.write_error or self._is_quiet:
             return
         try:
             self._out.write(text)
             if flush:
                 self._out.flush()
         except OSError as error:
-            self.lost = error
+            self.write_error = error
 
 
 class Progress(Observer):
-    """Shows a run on the console while it is running."""
+    """Logs a run's events to the console, and keeps its progress line up to date."""
 
     def __init__(self, record: Record, console: Console) -> None:
         self._record, self._console = record, console
-        self.states: dict[str, State] = {}  # by node: the role that it last logged
+        self.states: dict[str, State] = {}  # the role that each node last logged
         self._events_read = 0
-        self._invocations: dict[int | str, Op] = {}  # invocations of the operations in progress
-        self._completions: Counter[str] = Counter()  # completed operations by outcome
-        self._latencies: deque[int] = deque(maxlen=LATENCY_WINDOW_OPS)  # latencies in ns
+        self._invocations: dict[int | str, Op] = {}  # pending, by process
+        self._completions: Counter[str] = Counter()  # by outcome
+        self._latencies: deque[int] = deque(maxlen=LATENCY_WINDOW)  # ns
 
     def on_op(self, worker: int | str, op: Op) -> None:
         if self._record.options.shows_operations:
             name = worker if isinstance(worker, str) else f"worker {worker}"
-            text = shorten(to_txt(op), MAX_OPERATION_CHARS)
+            text = shorten(to_txt(op))
             self._console.info(f"jepsen {name}", f"jepsen.util: {text}")
 
     def on_message(self, event: str, message: Message) -> None:
@@ -133,20 +133,22 @@ class Progress(Observer):
 
     def on_analysis(self) -> None:
         self._console.progress("")
-        self._console.info("workbench", "analyzing the history...")
+        self._console.info("workbench", "Analyzing the history...")
 
     async def watch(self, active_faults: Mapping[str, str]) -> None:
-        """Shows the progress line until the time limit. Aborts the run if stdout fails."""
+        """Updates the progress line until the time limit. Aborts the run if stdout fails."""
         start = now()
         while (elapsed := now() - start) < self._record.options.time_limit:
-            if self._console.lost:  # nobody can read the output any more
-                raise Aborted("write-failed", file="stdout", error=self._console.lost.strerror)
+            if self._console.write_error:
+                raise Aborted(
+                    "write-failed", file="stdout", error=self._console.write_error.strerror
+                )
             faults = ", ".join(f"{name}: {label}" for name, label in active_faults.items())
             self._console.progress(self.line(int(elapsed * SECOND), faults))
             await asyncio.sleep(self._console.progress_interval)
 
     def line(self, elapsed: int, faults: str) -> str:
-        """Returns the line; `elapsed` is in ns since the start."""
+        """Returns the progress line, `elapsed` ns into the run."""
         events = self._record.history[self._events_read :]
         self._events_read += len(events)
         for op, invocation in paired(events, self._invocations):
@@ -162,7 +164,7 @@ class Progress(Observer):
             parts.append(f"{milliseconds(median_low(self._latencies))} ms")
         if leadership := leader(self.states):
             node_id, term = leadership
-            parts.append(f"{node_id} leads term {term}")
-        elif self.states:  # nodes that never report roles may have no leader at all
-            parts.append("no leader heard")
+            parts.append(f"leader {node_id} (term {term})")
+        elif self.states:  # otherwise the nodes may not use a leader at all
+            parts.append("no known leader")
         return ", ".join([*parts, faults] if faults else parts)

@@ -1,6 +1,7 @@
-"""Renders the checkers' files: Elle's explanations, and SVG drawings of anomalies.
+"""Renders the files that checkers produce: Elle's explanations, and SVG drawings of anomalies.
 
-A drawing shows a dependency cycle or a register's partial linearizations, in light or dark mode.
+A drawing shows a dependency cycle, or the partial linearizations of a register (linear.svg). All
+lengths are in pixels. The HTML report shares the markup helpers and the palette.
 """
 
 from __future__ import annotations
@@ -9,33 +10,35 @@ import re
 from collections.abc import Sequence
 from html import escape
 from itertools import accumulate, pairwise
+from pathlib import Path
 from textwrap import wrap
 
 from workbench.checkers.linearizable import Analysis
+from workbench.clock import milliseconds, seconds
+from workbench.model import edn
 from workbench.model.finding import Finding
-from workbench.model.history import Operation, shorten, show
+from workbench.model.history import MAX_EXCERPT_CHARS, Operation, outcome, shorten, show
 from workbench.model.record import Record
 from workbench.report.diagnostics import headline, render
 from workbench.report.diagnostics.anomalies import edge_lines
 from workbench.report.diagnostics.template import Fields
 
-# Lengths are in pixels.
 MARGIN = 20
 LINE_HEIGHT = 19
 BOX_HEIGHT = 2 * LINE_HEIGHT
 CHAR_WIDTH = 7.6
-MAX_LINE_CHARS = 110
-MAX_LABEL_CHARS = 24
-MAX_TOOLTIP_CHARS = 1000  # of each value
+WRAP_COLUMN = 110
+
+PALETTE = (Path(__file__).parent / "palette.css").read_text("utf-8")
 STYLE = """
-svg { background: white; color: #222;
-  --ok: #6DB6FE; --info: #FFAA26; --fail: #FEB5DA; --bad: #C00; }
-@media (prefers-color-scheme: dark) { svg { background: #121212; color: #DDD;
-  --ok: #1F5F9E; --info: #8A5200; --fail: #8E3A68; --bad: #FF7B72; } }
+svg { background: var(--paper); color: var(--ink); }
 text { font: 13px system-ui, sans-serif; fill: currentColor; }
 path { fill: none; stroke: currentColor; stroke-width: 2px; marker-end: url(#head); }
+rect { fill-opacity: .5; }
 .track { opacity: .2; marker-end: none; }
-.ok { fill: var(--ok); } .info { fill: var(--info); } .fail { fill: var(--fail); }
+.ok { fill: var(--ok); }
+.info { fill: var(--info); }
+.fail { fill: var(--fail); }
 text.bad { fill: var(--bad); font-weight: 600; }
 path.bad, rect.bad { stroke: var(--bad); stroke-width: 3px; }
 """
@@ -43,201 +46,205 @@ ARROWHEAD = (
     '<marker id="head" orient="auto" markerWidth="8" markerHeight="6" refX="7" refY="3">'
     '<path d="M0 0L8 3L0 6" style="fill:context-stroke;stroke:none;marker:none"/></marker>'
 )
-Point = tuple[float, float]
 INVALID_XML_CHAR = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+Point = tuple[float, float]
 
 
 def file_text(data: Analysis | Finding | list[Finding], record: Record) -> str:
     """Renders an entry of `Verdict.files`: a register, a cycle, or examples of one anomaly."""
     if isinstance(data, Analysis):
-        return _linearizations(data, record)
+        return _draw_linearizations(data, record)
     if isinstance(data, Finding):
-        return _cycle(data, record)
+        return _draw_cycle(data, record)
     texts = dict.fromkeys(render(finding, record) for finding in data)
-    type = data[0].details.get("type", data[0].code)
-    return "\n".join(f"{type} #{number}\n\n{text}\n" for number, text in enumerate(texts))
+    anomaly = data[0].details.get("type", data[0].code)
+    return "\n".join(f"{anomaly} #{number}\n\n{text}\n" for number, text in enumerate(texts))
+
+
+# Markup
 
 
 def tag(name: str, content: str = "", **attributes: object) -> str:
-    """Writes an element. `content` is markup. In an attribute's name, _ stands for a hyphen."""
+    """Returns an HTML or SVG element. Attribute values are escaped, but `content` is not.
+
+    Write `class_` for the attribute class, and `text_anchor` for text-anchor.
+    """
     pairs = ((key.rstrip("_").replace("_", "-"), value) for key, value in attributes.items())
-    words = "".join(f' {key}="{escape(str(value))}"' for key, value in pairs)
-    return f"<{name}{words}>{content}</{name}>"
+    markup = "".join(f' {key}="{escape(str(value))}"' for key, value in pairs)
+    return f"<{name}{markup}>{content}</{name}>"
 
 
-def svg_title(text: str) -> str:
-    """Writes the text that an element shows under the mouse."""
-    return tag("title", _xml(text))
+def tooltip(text: str) -> str:
+    """Returns the child element that gives an SVG element a tooltip."""
+    return tag("title", _escape_xml(text))
 
 
-def _xml(text: str) -> str:
-    """Escapes a text. Replaces the characters that XML does not allow."""
+def describe_operation(op: Operation) -> str:
+    """Returns the text of an operation's tooltip."""
+    error = "" if op.error is None else f", {shorten(edn.dumps(op.error))}"
+    return (
+        f"process {op.process}: {shorten(str(op))}\n"
+        f"{outcome(op)} after {milliseconds(op.latency)} ms{error}\n"
+        f"invoked at {seconds(op.start)} s (event {op.start_index})"
+    )
+
+
+def _escape_xml(text: str) -> str:
     return escape(INVALID_XML_CHAR.sub("\ufffd", text))
 
 
 class Drawing:
-    """A drawing that grows with its parts."""
+    """An SVG image that grows to fit its text and boxes."""
 
     def __init__(self) -> None:
-        self.parts: list[str] = []
-        self.width = self.height = 0.0
+        self._elements: list[str] = []
+        self._width = self._height = 0.0
 
-    def text(self, x: float, y: float, words: str, kind: str = "") -> float:
-        """Writes a text below y, in as many lines as it needs. Returns the y of its end."""
-        for line in wrap(words, MAX_LINE_CHARS) or [""]:
+    def text(self, x: float, y: float, text: str, classes: str = "") -> float:
+        """Draws wrapped text below y. Returns the y of its bottom edge."""
+        for line in wrap(text, WRAP_COLUMN) or [""]:
             y += LINE_HEIGHT
             self._grow(x + CHAR_WIDTH * len(line), y)
-            place = {"x": round(x), "y": round(y - 5)}
-            self.parts.append(tag("text", _xml(line), **place, class_=kind))
+            baseline = {"x": round(x), "y": round(y - 5)}
+            self._elements.append(tag("text", _escape_xml(line), **baseline, class_=classes))
         return y
 
-    def box(self, x: float, y: float, width: float, kind: str, tooltip: str) -> None:
+    def box(self, x: float, y: float, width: float, classes: str, title: str) -> None:
         self._grow(x + width, y + BOX_HEIGHT)
-        place = {"x": round(x), "y": round(y), "width": round(width), "height": BOX_HEIGHT, "rx": 3}
-        self.parts.append(tag("rect", svg_title(tooltip), **place, class_=kind))
+        box = {"x": round(x), "y": round(y), "width": round(width), "height": BOX_HEIGHT}
+        self._elements.append(tag("rect", tooltip(title), **box, rx=3, class_=classes))
 
-    def arrow(self, points: Sequence[Point], kind: str = "", tooltip: str = "") -> None:
-        """Draws an arrow that leads through points."""
+    def arrow(self, points: Sequence[Point], classes: str = "", title: str = "") -> None:
         path = "L".join(f"{x:.0f} {y:.0f}" for x, y in points)
-        self.parts.append(tag("path", svg_title(tooltip), d=f"M{path}", class_=kind))
+        self._elements.append(tag("path", tooltip(title), d=f"M{path}", class_=classes))
 
-    def _grow(self, x: float, y: float) -> None:
-        self.width, self.height = max(self.width, x + MARGIN), max(self.height, y + MARGIN)
-
-    def __str__(self) -> str:
-        content = "\n".join([tag("style", STYLE), ARROWHEAD, *self.parts])
-        size = {"width": round(self.width), "height": round(self.height)}
+    def svg(self) -> str:
+        content = "\n".join([tag("style", PALETTE + STYLE), ARROWHEAD, *self._elements])
+        size = {"width": round(self._width), "height": round(self._height)}
         return tag("svg", content, xmlns="http://www.w3.org/2000/svg", **size) + "\n"
 
+    def _grow(self, x: float, y: float) -> None:
+        self._width = max(self._width, x + MARGIN)
+        self._height = max(self._height, y + MARGIN)
 
-# A cycle of transactions
+
+# Dependency cycles
 
 TXN_LEFT = 60  # leaves room for the arrow back to T1
-MAX_TXN_CHARS = 70
 
 
-def _cycle(finding: Finding, record: Record) -> str:
+def _draw_cycle(finding: Finding, record: Record) -> str:
     """Draws the transactions of a cycle from top to bottom, with an edge back to the first."""
     drawing, fields = Drawing(), Fields(finding, record)
-    y = drawing.text(MARGIN, MARGIN, headline(finding, record)) + LINE_HEIGHT
-    first = y + LINE_HEIGHT
-    for number, (index, edge) in enumerate(
-        zip(finding.operations, edge_lines(fields), strict=True)
-    ):
-        op, event = record.events[index], fields.ops[number]
-        label = f"T{number + 1}: {show(op.value, MAX_TXN_CHARS)} ({event.client} {event.at})"
+    top = y = drawing.text(MARGIN, MARGIN, headline(finding, record)) + LINE_HEIGHT
+    steps = zip(finding.operations, fields.ops, edge_lines(fields), strict=True)
+    for number, (index, event, edge) in enumerate(steps, 1):
+        op = record.events[index]
+        label = f"T{number}: {show(op.value)} ({event.client} {event.at})"
+        classes = "info" if op.type == "invoke" else op.type
         width = CHAR_WIDTH * len(label) + 20
-        drawing.box(
-            TXN_LEFT,
-            y,
-            width,
-            "info" if op.type == "invoke" else op.type,
-            show(op.value, MAX_TOOLTIP_CHARS),
-        )
+        drawing.box(TXN_LEFT, y, width, classes, show(op.value, MAX_EXCERPT_CHARS))
         drawing.text(TXN_LEFT + 10, y + 9, label)
-        y += BOX_HEIGHT
-        last = number + 1 == len(fields.ops)
-        end = drawing.text(TXN_LEFT + 30, y + 5, edge, "bad" if last else "") + 5
-        if not last:
-            drawing.arrow([(TXN_LEFT + 15, y), (TXN_LEFT + 15, end)])
-            y = end
-    bend, bottom = TXN_LEFT - 30, y - LINE_HEIGHT
-    back = [(TXN_LEFT, bottom), (bend, bottom), (bend, first), (TXN_LEFT, first)]
-    drawing.arrow(back, "bad")
-    drawing.text(TXN_LEFT + 30, end, "So T1 precedes itself, which is a contradiction.", "bad")
-    return str(drawing)
+        box_bottom, is_last = y + BOX_HEIGHT, number == len(fields.ops)
+        y = drawing.text(TXN_LEFT + 30, box_bottom + 5, edge, "bad" if is_last else "") + 5
+        if not is_last:
+            drawing.arrow([(TXN_LEFT + 15, box_bottom), (TXN_LEFT + 15, y)])
+    bend, start, end = TXN_LEFT - 30, box_bottom - LINE_HEIGHT, top + LINE_HEIGHT
+    drawing.arrow([(TXN_LEFT, start), (bend, start), (bend, end), (TXN_LEFT, end)], "bad")
+    drawing.text(TXN_LEFT + 30, y, "So T1 precedes itself, which is a contradiction.", "bad")
+    return drawing.svg()
 
 
-# Orders of a register's operations
+# Partial linearizations
 
 TRACK_LEFT = 110
-TRACK_HEIGHT = 54  # each process has a track
-EVENT_SPACING = 50  # at least MAX_PATH_STEPS times STEP_SPACING
-STEP_SPACING = 6  # between two steps at the same time
+TRACK_HEIGHT = 54  # one track per process
+STEP_SPACING = 6  # between consecutive linearization points
+EVENT_SPACING = 50  # must fit all the linearization points of a path
+MAX_LABEL_CHARS = 24
 
 
-def _linearizations(analysis: Analysis, record: Record) -> str:
+def _draw_linearizations(analysis: Analysis, record: Record) -> str:
     """Draws the operations around one that cannot be linearized. Time runs from left to right.
 
-    Each line is a partial linearization. It ends, in red, at that operation.
+    Each chain of arrows is a partial linearization, and ends in red at that operation.
     """
     failed, finding = analysis.failed, analysis.finding
     assert failed and finding
-    selection = _relevant_operations(analysis, failed)
-    spans, drawing, fields = _spans(selection), Drawing(), Fields(finding, record)
+    drawing, fields = Drawing(), Fields(finding, record)
     y = drawing.text(MARGIN, MARGIN, fields.fill("The history of {key} is not linearizable"))
     y = drawing.text(MARGIN, y, render(finding, record), "bad") + LINE_HEIGHT
-    clients = {op.process: fields.event(op.start_index).client for op in selection}
+
+    ops = _relevant_operations(analysis, failed)
+    extents = _horizontal_extents(ops)
+    track_right = max(right for _, right in extents.values())
+    clients = {op.process: fields.event(op.start_index).client for op in ops}
     tops = {}
-    right = max(end for _, end in spans.values())
     for process in sorted(clients, key=int):
-        tops[process] = y
+        tops[process], middle = y, y + BOX_HEIGHT / 2
         drawing.text(MARGIN, y + 7, clients[process])
-        drawing.arrow([(TRACK_LEFT, y + BOX_HEIGHT / 2), (right, y + BOX_HEIGHT / 2)], "track")
+        drawing.arrow([(TRACK_LEFT, middle), (track_right, middle)], "track")
         y += TRACK_HEIGHT
-    for op in selection:
-        left, end = spans[op.start_index]
-        kind = f"{op.type} bad" if op == failed else op.type
-        drawing.box(left, tops[op.process], end - left, kind, _details(op))
+    for op in ops:
+        left, right = extents[op.start_index]
+        classes = f"{op.type} bad" if op == failed else op.type
+        drawing.box(left, tops[op.process], right - left, classes, describe_operation(op))
+
     y = drawing.text(MARGIN, y, "The longest partial linearizations:")
     for number, path in enumerate(analysis.final_paths, 1):
-        down = BOX_HEIGHT - 16 + 12 * number / len(analysis.final_paths)  # orders lie side by side
-        # Each step is drawn within its operation, and after the step before it.
-        begins = [spans[step.operation.start_index][0] + STEP_SPACING for step in path]
-        moments = accumulate(begins, lambda x, begin: max(x + STEP_SPACING, begin))
-        points = [
-            (x, tops[step.operation.process] + down) for x, step in zip(moments, path, strict=True)
-        ]
-        for step, line in zip(path[1:], pairwise(points), strict=True):
-            tooltip = f"{_label(step.operation)}: {show(step.before)} → {show(step.after)}"
-            drawing.arrow(line, "bad" if step is path[-1] else "", tooltip)
-        steps = ", ".join(_label(step.operation) for step in path[:-1]) or "no operations"
-        outcome = f"The value is then {show(path[-1].before)}, which rules out {_label(failed)}"
-        y = drawing.text(
-            MARGIN, y, f"{number}. Starting from {show(path[0].before)}: {steps}. {outcome}."
+        offset = BOX_HEIGHT - 16 + 12 * number / len(analysis.final_paths)  # keeps paths apart
+        # Each linearization point lies within its operation, and after the previous point.
+        earliest = [extents[step.operation.start_index][0] + STEP_SPACING for step in path]
+        xs = accumulate(earliest, lambda previous, x: max(previous + STEP_SPACING, x))
+        ys = [tops[step.operation.process] + offset for step in path]
+        for step, segment in zip(path[1:], pairwise(zip(xs, ys, strict=True)), strict=True):
+            title = f"{_label(step.operation)}: {show(step.before)} → {show(step.after)}"
+            drawing.arrow(segment, "bad" if step is path[-1] else "", title)
+        order = ", ".join(_label(step.operation) for step in path[:-1]) or "no operations"
+        caption = (
+            f"{number}. Starting from {show(path[0].before)}: {order}. "
+            f"The value is then {show(path[-1].before)}, which rules out {_label(failed)}."
         )
-    for op in selection:  # last, so that no arrow covers a text
-        drawing.text(spans[op.start_index][0] + 8, tops[op.process], _label(op))
-    return str(drawing)
+        y = drawing.text(MARGIN, y, caption)
+    for op in ops:  # drawn last, so that no arrow covers them
+        drawing.text(extents[op.start_index][0] + 8, tops[op.process], _label(op))
+    return drawing.svg()
 
 
 def _label(op: Operation) -> str:
     return shorten(str(op), MAX_LABEL_CHARS) + (" failed" if op.type == "fail" else "")
 
 
-def _details(op: Operation) -> str:
-    error = "" if op.error is None else f", error {show(op.error, MAX_TOOLTIP_CHARS)}"
-    end = "the end" if op.end_index is None else op.end_index
-    text = shorten(str(op), MAX_TOOLTIP_CHARS)
-    return f"{text}: {op.type}{error}, from event {op.start_index} to {end}"
-
-
 def _relevant_operations(analysis: Analysis, failed: Operation) -> list[Operation]:
     """Selects the operations on the final paths, and the ok ones concurrent with `failed`."""
-    placed = {step.operation.start_index for path in analysis.final_paths for step in path}
-    begin, end = failed.start_index, failed.end_index or 0
+    on_paths = {step.operation.start_index for path in analysis.final_paths for step in path}
+    start, end = failed.start_index, failed.end_index or 0
     return [
         op
         for op in analysis.operations
-        if op.start_index in placed
-        or (op.type == "ok" and op.start_index < end and (op.end_index or 0) > begin)
+        if op.start_index in on_paths
+        or (op.type == "ok" and op.start_index < end and (op.end_index or 0) > start)
     ]
 
 
-def _spans(operations: Sequence[Operation]) -> dict[int, Point]:
-    """Places the start and the end of each operation, by its index, with room for its text."""
-    events = {op.start_index: op for op in operations}
-    events |= {op.end_index: op for op in operations if op.end_index is not None}
-    spans: dict[int, Point] = {}
+def _horizontal_extents(ops: Sequence[Operation]) -> dict[int, tuple[float, float]]:
+    """Maps each operation's start index to its left and right edge.
+
+    The edges preserve the order of events, and each box is wide enough for its label. Operations
+    with an unknown outcome extend to the right margin.
+    """
+    events = {op.start_index: op for op in ops}
+    events |= {op.end_index: op for op in ops if op.end_index is not None}
+    extents: dict[int, tuple[float, float]] = {}
     x = float(TRACK_LEFT)
     for index, op in sorted(events.items()):
         x += EVENT_SPACING
-        start, end = spans.get(op.start_index, (x, x + CHAR_WIDTH * len(_label(op)) + 16))
+        left, right = extents.get(op.start_index, (x, x + CHAR_WIDTH * len(_label(op)) + 16))
         if index == op.end_index:
-            x = end = max(x, end)
-        spans[op.start_index] = start, end
-    edge = max(end for _, end in spans.values()) + EVENT_SPACING
-    for op in operations:
+            x = right = max(x, right)
+        extents[op.start_index] = left, right
+    margin = max(right for _, right in extents.values()) + EVENT_SPACING
+    for op in ops:
         if op.end_index is None:
-            spans[op.start_index] = spans[op.start_index][0], edge
-    return spans
+            extents[op.start_index] = extents[op.start_index][0], margin
+    return extents

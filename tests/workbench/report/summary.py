@@ -1,9 +1,9 @@
-"""The summary of a run: a table of its operations, its diagnostics, and its results."""
+"""The summary of a finished run: a table of its operations, its findings, and results.edn."""
 
 from __future__ import annotations
 
 import math
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
@@ -19,90 +19,15 @@ from workbench.report import witness
 from workbench.report.diagnostics import render, rendered
 from workbench.workloads import workload_of
 
-COLUMNS = ("", "operations", *OUTCOMES, "median", "p95", "max")
-QUANTILES = (0.5, 0.95, 1)  # of the latencies: median, p95, max
-
-
-def quantile(sorted_numbers: Sequence[float], part: float) -> float:
-    """Returns a quantile of sorted numbers: the smallest that a `part` of them does not exceed."""
-    return sorted_numbers[max(0, math.ceil(part * len(sorted_numbers)) - 1)]
-
-
-def summary(history: Sequence[Op], results: Results) -> list[str]:
-    """Returns the lines of the table; none if no operation completed."""
-    ops = operations(clients(history))
-    if not get(results, "stats", "count"):
-        return []
-    rows = table(ops)
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    messages = get(results, "net", "servers", "msgs-per-op")
-    latencies = _stable_latencies(results)
-    traffic = f"{messages:,.2f} messages between servers per operation{latencies}."
-    return [
-        *(
-            "  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
-            for name, *cells in rows
-        ),
-        f"{served_fraction(ops):.1%} of the operations were served. {legend(ops)}",
-        *([traffic] if messages else []),
-    ]
-
-
-def served_fraction(ops: Sequence[Operation]) -> float:
-    """Returns the fraction of operations that were ok or rejected."""
-    return sum(outcome(op) in ("ok", "rejected") for op in ops) / len(ops)
-
-
-def legend(ops: Iterable[Operation]) -> str:
-    """Explains the columns of the table."""
-    text = "Latencies are in ms, of ok operations."
-    if "rejected" in map(outcome, ops):
-        text += "\nRejected counts as served: no such key (error 20), or a cas mismatch (error 22)."
-    return text
-
-
-def table(all_ops: Iterable[Operation]) -> list[list[str]]:
-    """Counts operations by kind and outcome, with the latencies of those that were ok.
-
-    Operations that were in flight at the end count as unknown.
-    """
-    kinds: dict[str, list[Operation]] = defaultdict(list)
-    for op in all_ops:
-        kinds[op.f].append(op)
-    rows = sorted(kinds.items())
-    if len(rows) > 1:
-        rows.append(("all", [op for ops in kinds.values() for op in ops]))
-    cells = [[*COLUMNS]]
-    for name, ops in rows:
-        count = Counter(map(outcome, ops))
-        latencies = sorted(op.latency for op in ops if op.type == "ok")
-        numbers = [len(ops), *(count[name] for name in OUTCOMES)]
-        times = [milliseconds(quantile(latencies, q)) if latencies else "-" for q in QUANTILES]
-        cells.append([name, *(f"{number:,}" for number in numbers), *times])
-    return cells
-
-
-def _stable_latencies(results: Results) -> str:
-    """Names the stable latencies of broadcast and g-set, in ms, which a challenge limits.
-
-    If elements are lost, the latencies of the others would look like a slow spreading.
-    """
-    latencies = get(results, "workload", "stable-latencies")
-    if not latencies or get(results, "workload", "lost"):
-        return ""
-    return f"; stable latencies: median {latencies[0.5]:,} ms, maximum {latencies[1]:,} ms"
-
-
-def safety_warnings(findings: Sequence[Finding]) -> str:
-    """Returns "2 safety warnings", or "" if there are none."""
-    count = sum(finding.severity == "warning" and finding.is_safety for finding in findings)
-    return "" if not count else "1 safety warning" if count == 1 else f"{count} safety warnings"
+LATENCY_QUANTILES = {"median": 0.5, "p95": 0.95, "max": 1}
 
 
 def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
-    """Yields the text to print after a run. A cause precedes its effects."""
-    if table := summary(record.history, record.results):
-        yield "\n".join(["", *table, *filter(None, [workload_of(record.options).legend]), ""])
+    """Yields the paragraphs to print after a run."""
+    if lines := summary(record.history, record.results):
+        if legend := workload_of(record.options).legend:
+            lines.append(legend)
+        yield "\n".join(["", *lines, ""])
     for finding in findings:
         text = render(finding, record)
         yield f"{text}\n" if finding.severity == "cause" else text
@@ -110,8 +35,84 @@ def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
         yield "Warnings do not affect the verdict unless you pass --strict."
     if drawings := store.drawings(record.folder):
         more = f" and {len(drawings) - 1:,} more" if len(drawings) > 1 else ""
-        folder = record.folder.relative_to(Path.cwd())
-        yield f"Diagram: {folder}/{drawings[0]}{more}"
+        yield f"Diagram: {record.folder.relative_to(Path.cwd()) / drawings[0]}{more}"
+
+
+def summary(history: Sequence[Op], results: Results) -> list[str]:
+    """Returns the table of operations and the lines below it, or [] if none completed."""
+    if not get(results, "stats", "count"):
+        return []
+    ops = operations(clients(history))
+    rows = table(ops)
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = [
+        "  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
+        for name, *cells in rows
+    ]
+    lines.append(f"{served_fraction(ops):.1%} of operations were served. {table_legend(ops)}")
+    if messages_per_op := get(results, "net", "servers", "msgs-per-op"):
+        lines.append(f"Servers exchanged {messages_per_op:,.2f} messages per operation.")
+        if latencies := stable_latencies(results):
+            values = ", ".join(f"{name} {latency:,} ms" for name, latency in latencies.items())
+            lines[-1] += f" Stable latency: {values}."
+    return lines
+
+
+def table(ops: Sequence[Operation]) -> list[list[str]]:
+    """Returns a header, and a row of outcomes and latencies for each kind of operation.
+
+    Operations that were still in flight at the end count as unknown.
+    """
+    kinds = sorted({op.f for op in ops})
+    rows = [_row(kind, [op for op in ops if op.f == kind]) for kind in kinds]
+    if len(rows) > 1:
+        rows.append(_row("all", ops))
+    return [["", "operations", *OUTCOMES, *LATENCY_QUANTILES], *rows]
+
+
+def _row(name: str, ops: Sequence[Operation]) -> list[str]:
+    counts = Counter(map(outcome, ops))
+    latencies = sorted(op.latency for op in ops if op.type == "ok")
+    quantiles = [
+        milliseconds(_quantile(latencies, fraction)) if latencies else "-"
+        for fraction in LATENCY_QUANTILES.values()
+    ]
+    return [name, f"{len(ops):,}", *(f"{counts[each]:,}" for each in OUTCOMES), *quantiles]
+
+
+def _quantile(sorted_values: Sequence[float], fraction: float) -> float:
+    """Computes a quantile by the nearest-rank method."""
+    return sorted_values[math.ceil(fraction * len(sorted_values)) - 1]
+
+
+def table_legend(ops: Iterable[Operation]) -> str:
+    text = "Latencies are in ms and cover only ok operations."
+    if "rejected" in map(outcome, ops):
+        text += "\nRejected operations (missing key or cas mismatch) count as served."
+    return text
+
+
+def served_fraction(ops: Sequence[Operation]) -> float:
+    """Returns the fraction of operations that were ok or rejected."""
+    return sum(outcome(op) in ("ok", "rejected") for op in ops) / len(ops)
+
+
+def stable_latencies(results: Results) -> dict[str, float]:
+    """Returns the median and maximum time in ms until an element was visible on all nodes.
+
+    Returns {} if the workload does not measure this, or if lost elements make it misleading.
+    """
+    if get(results, "workload", "lost"):
+        return {}
+    latencies = get(results, "workload", "stable-latencies")
+    values = {"median": get(latencies, 0.5), "maximum": get(latencies, 1)}
+    return {name: value for name, value in values.items() if isinstance(value, int | float)}
+
+
+def safety_warnings(findings: Sequence[Finding]) -> str:
+    """Returns "2 safety warnings", or "" if there are none."""
+    count = sum(finding.severity == "warning" and finding.is_safety for finding in findings)
+    return f"{count} safety warning{'s' if count > 1 else ''}" if count else ""
 
 
 def describe_failure(record: Record) -> str:
@@ -124,7 +125,6 @@ def results_map(record: Record, findings: Sequence[Finding] = ()) -> Results:
     """Returns the content of results.edn: the findings as data and text, and then the results."""
     forms = [finding.to_edn() | {Keyword("text"): finding} for finding in findings]
     # The verdict must stay the last entry, where `serve` looks for it.
-    results: Results = rendered(
-        ({Keyword("findings"): forms} if forms else {}) | record.results, record
-    )
+    entries = ({Keyword("findings"): forms} if forms else {}) | record.results
+    results: Results = rendered(entries, record)
     return results

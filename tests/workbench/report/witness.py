@@ -34,6 +34,11 @@ def operations(record: Record) -> list[Pair]:
     return sorted(pairs, key=lambda pair: pair.invocation.index)
 
 
+def nodes(record: Record) -> list[str]:
+    """Returns the node that served each of the `operations`."""
+    return [record.options.node_of(int(pair.invocation.process)) for pair in operations(record)]
+
+
 def message_ids(record: Record) -> set[int]:
     """Returns the messages that the first reason cites, directly or through its operations."""
     reason = first_reason(record)

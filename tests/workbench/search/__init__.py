@@ -116,7 +116,7 @@ class Search:
     def _should_continue(self, target: Failure | None, trace_length: int) -> bool:
         """Whether to keep searching now that the original test is over."""
         record, options = self._original, self._original.options
-        user_has_left = record.metadata.interruption or self._console.lost
+        user_has_left = record.metadata.interruption or self._console.write_error
         if not self._is_enabled or self._result.counterexample or user_has_left:
             return False
         if target:

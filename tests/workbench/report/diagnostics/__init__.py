@@ -4,7 +4,7 @@
     anomalies   what the checkers find in a history
     raft        Raft's invariants
     protocol    protocol violations, and events that stop a run
-    notes       what a run as a whole shows
+    notes       findings about a run as a whole
 
 A diagnostic names the problem, gives the evidence and, where it can, suggests what to try. It
 states only what the run proves.
@@ -60,7 +60,7 @@ def rendered(value: Any, record: Record) -> Any:
 
 
 def _parts(finding: Finding, record: Record) -> list[str]:
-    """Returns the problem, evidence, hint and quote. A bug here must not cost a run its verdict."""
+    """Returns the problem, evidence, hint and quote. Never raises, so the verdict is not lost."""
     template = TEMPLATES.get(finding.code, DEFAULT_TEMPLATE)
     variant = template.cases.get(finding.details.get("case", ""), template)
     problem, evidence, hint, quote = (

@@ -1,4 +1,4 @@
-"""Diagnostics for what a run as a whole shows: failed operations, and why requests timed out."""
+"""Diagnostics about a run as a whole: failed operations, timeouts and performance."""
 
 from __future__ import annotations
 
@@ -32,15 +32,13 @@ STDIN_LINE = (
 def _outcomes(fields: Fields) -> dict[str, Any]:
     """Describes how operations failed: "7 timed out after 1 s, 2 got a malformed reply"."""
     outcomes = fields.details["outcomes"]
-    counts = [f"{count:,}" for count, *_ in outcomes]
     texts = [
         fields.fill(OUTCOMES[kind], error=code, name=ERROR_NAMES.get(code), text=text)
         for _, kind, code, text in outcomes[:MAX_OUTCOMES]
     ]
-    listed = [
-        *map(" ".join, zip(counts, texts, strict=False)),
-        *["..."][: len(counts) - len(texts)],
-    ]
+    listed = [f"{count:,} {text}" for (count, *_), text in zip(outcomes, texts, strict=False)]
+    if len(outcomes) > MAX_OUTCOMES:
+        listed.append("...")
     return {
         "listed": ", ".join(listed) or "none has completed",
         "summary": texts[0] if len(texts) == 1 else f"did not succeed: {', '.join(listed)}",

@@ -27,12 +27,12 @@ from contextlib import suppress
 from string import Formatter
 from typing import Any, NamedTuple
 
-from workbench.clock import SECOND
+from workbench.clock import seconds
 from workbench.model.finding import Finding
 from workbench.model.history import Op, show
 from workbench.model.record import Record
 
-MAX_VALUE_CHARS = 120
+VALUE_WIDTH = 120  # characters; wide enough for most transactions
 
 
 class Template(NamedTuple):
@@ -86,11 +86,11 @@ def _entry(entry: Sequence[Any]) -> str:
 
 FORMATS: dict[str, Callable[[Any], str]] = {
     "and": joined,
-    "edn": lambda value: show(value, MAX_VALUE_CHARS),
+    "edn": lambda value: show(value, VALUE_WIDTH),
     "entry": _entry,  # of a Raft log, as (term, index)
     "list": lambda values: ", ".join(map(show, values)),
     "names": lambda names: joined([json.dumps(name, ensure_ascii=False) for name in names]),
-    "seconds": lambda ns: f"{ns / SECOND:.3f} s",
+    "seconds": lambda ns: f"{seconds(ns)} s",
     "shell": lambda path: shlex.quote(str(path)),
 }
 
@@ -122,7 +122,7 @@ class Fields(Formatter):
 
         def at(op: Op) -> str:
             """Adds the index for a recorded history, which has no trace to look the event up in."""
-            time = f"at {FORMATS['seconds'](op.time)}"
+            time = f"at {seconds(op.time)} s"
             if has_clients:
                 return time
             return f"{time} (event {op.index})" if op.time else f"at event {op.index}"

@@ -1,59 +1,48 @@
-"""`./maelstrom report`: writes report.html, the page of a run, without scripts.
+"""Writes report.html, a run's report as a single page without scripts.
 
-It shows the verdict and its reasons, the workload's figures, faults, roles, latencies and rate,
-messages, the operations of each process, and the run's files. Empty sections are left out.
+It shows the verdict and the findings, statistics, a timeline, a message diagram, each process's
+operations, and links to the run's files. Sections without data are omitted, so this also works for
+incomplete runs and for those of the real Maelstrom.
 """
 
 from __future__ import annotations
 
-import math
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from html import escape
 from pathlib import Path
 from urllib.parse import quote
 
 from workbench import store
-from workbench.clock import SECOND
+from workbench.clock import SECOND, seconds
 from workbench.explain import explain
 from workbench.model.finding import Finding
 from workbench.model.history import shorten
 from workbench.model.options import launcher
 from workbench.model.record import Record
 from workbench.model.verdict import VERDICT_WORDS, get
-from workbench.report import witness
+from workbench.report import summary, witness
 from workbench.report.diagnostics import headline, render
-from workbench.report.drawing import tag
-from workbench.report.html import charts
-from workbench.report.html.charts import seconds
-from workbench.report.html.diagram import CLIENTS_LANE, diagram
-from workbench.report.html.window import LogLine, Window, natural_key
-from workbench.report.summary import (
-    describe_failure,
-    legend,
-    safety_warnings,
-    served_fraction,
-    table,
-)
-from workbench.report.trace.exchanges import choose_exchanges, remarks
-from workbench.report.trace.lines import of_network
-from workbench.report.trace.weights import heaviest, weigh
-from workbench.store import read_run
+from workbench.report.drawing import PALETTE, tag
+from workbench.report.html import charts, diagram
 
 FILE_NAME = "report.html"
-MAX_REASON_CHARS = 4_000
-MAX_REASONS = 30
-MAX_UNFOLDED_REASONS = 3  # the others are under "More reasons"
-MAX_INLINE_DRAWINGS = 10  # the others are linked
+STYLE = PALETTE + (Path(__file__).parent / "page.css").read_text("utf-8")
+
+# Limits that keep the page small.
+MAX_FINDINGS = 30
+MAX_EXPANDED_FINDINGS = 3
+MAX_FINDING_CHARS = 4_000
+MAX_DIAGRAMS = 10  # of findings, and of the checker's drawings
 MAX_LINKS_PER_FOLDER = 30
-MAX_FAILURE_MESSAGES = 60  # in the diagram of a failure
-MAX_MESSAGES_WEIGHED = 100_000  # in a longer run, choosing the messages of a failure is too slow
-COLOUR_BY_SEVERITY = {"warning": "unknown", "note": "unfinished"}  # of findings that fail no test
-STYLE = (Path(__file__).parent / "page.css").read_text("utf-8")
+MAX_ZOOMED_MESSAGES = 300  # with --from or --to
+MAX_MESSAGES_TO_WEIGH = 100_000  # a `Selection` of more would take too long
+CONTEXT_MESSAGES = 15  # shown before the first finding
 
 
 def write(folder: Path, start: float | None = None, end: float | None = None) -> Path:
-    """Reads a run, and writes its page, or that of its part between two times in seconds."""
-    record = read_run(folder)
+    """Writes the report of a stored run, optionally for a time range in seconds."""
+    record = store.read_run(folder)
     return write_record(record, explain(record), start, end)
 
 
@@ -63,45 +52,35 @@ def write_record(
     start: float | None = None,
     end: float | None = None,
 ) -> Path:
-    """Writes the page of a run with these findings. Returns its path."""
+    """Writes the report into the record's folder, and returns its path."""
+    folder = record.folder.resolve()
+    title = f"{folder.parent.name} {store.start_time(folder.name)}"
+    timeline = charts.Timeline(record, findings, start, end)
+    counterexample = "\n".join(_counterexample(record))
+    explanation = "\n".join(_findings(record, findings, timeline))
+    if counterexample and explanation:
+        reasons = (finding for finding in findings if finding.severity in ("cause", "reason"))
+        problem = next((headline(finding, record) for finding in reasons), "valid")
+        explanation = _collapsed(f"Original test: {problem}", explanation)
+    sections = [*_statistics(record, timeline), *_overview(record, timeline)]
+    # Unless a counterexample explains a failure, the messages are the best evidence.
+    position = 0 if record.valid is False and not counterexample else len(sections)
+    sections.insert(position, _messages(record, timeline))
+    parts = [
+        *_header(record, findings, title),
+        counterexample,
+        explanation,
+        *sections,
+        *_processes(timeline),
+        *_files(record.folder),
+    ]
     path = record.folder / FILE_NAME
-    path.write_text(html(Window(record, findings, start, end)), "utf-8", "replace")
+    path.write_text(document(title, "\n".join(parts)), "utf-8", "replace")
     return path
 
 
-def html(window: Window) -> str:
-    record, folder = window.record, window.record.folder.resolve()
-    title = f"{folder.parent.name} {store.start_time(folder.name)}"
-    small_run, why = "\n".join(_small_run(record)), "\n".join(_reasons(window))
-    if small_run and why:
-        reasons = (
-            finding for finding in window.findings if finding.severity in ("cause", "reason")
-        )
-        problem = next((headline(finding, record) for finding in reasons), "valid")
-        why = tag("details", tag("summary", f"Original test: {escape(problem)}") + why)
-    traffic = "\n".join(_traffic(window))
-    is_traffic_first = record.valid is False and not small_run
-    traffic_above, traffic_below = (traffic, "") if is_traffic_first else ("", traffic)
-    return document(
-        title,
-        "\n".join(
-            [
-                *_verdict(window, title),
-                small_run,
-                why,
-                traffic_above,
-                *_figures(window),
-                *_overview(window),
-                traffic_below,
-                *_processes(window),
-                *_files(record.folder),
-            ]
-        ),
-    )
-
-
 def document(title: str, body: str) -> str:
-    """Returns a page with this markup as its body."""
+    """Wraps HTML in a page with the workbench's stylesheet."""
     return f"""<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><title>{escape(title)}</title>
 <meta name="viewport" content="width=device-width, initial-scale=1"><link rel="icon" href="data:,">
@@ -111,165 +90,156 @@ def document(title: str, body: str) -> str:
 """
 
 
-def _verdict(window: Window, title: str) -> Iterator[str]:
-    record = window.record
-    word = VERDICT_WORDS[record.valid]
-    only_small_run_fails = record.valid and (record.folder / store.COUNTEREXAMPLE_FOLDER).exists()
-    caveat = ", but a small run fails" if only_small_run_fails else ""
-    if record.valid and not caveat and (warnings := safety_warnings(window.findings)):
+def _header(record: Record, findings: Sequence[Finding], title: str) -> Iterator[str]:
+    verdict, caveat = VERDICT_WORDS[record.valid], ""
+    if record.valid and (record.folder / store.COUNTEREXAMPLE_FOLDER).exists():
+        caveat = ", but a counterexample was found"
+    elif record.valid and (warnings := summary.safety_warnings(findings)):
         caveat = f", with {warnings}"
-    badge = tag("b", word + caveat, class_="unknown" if caveat else word)
+    badge = tag("b", verdict + caveat, class_="unknown" if caveat else verdict)
     yield tag("h1", f"{badge} {escape(title)}")
     if command := store.recorded_command(record.folder):
         yield tag("p", tag("code", escape(command)))
 
 
-def _reasons(window: Window) -> Iterator[str]:
-    valid, faulty_files = window.record.valid, window.faulty_files.items()
-    kinds = ("cause", "reason", "warning") if valid is False else ("cause", "reason")
-    main_findings = [finding for finding in window.findings if finding.severity in kinds]
-    other_findings = [finding for finding in window.findings if finding not in main_findings]
-    remark_items = [_finding(window, finding) for finding in other_findings]
-    remark_items += [
-        tag("li", escape(f"{name} cannot be read: {why}"), class_="unknown")
-        for name, why in faulty_files
-        if why
-    ]
-    reasons = [_finding(window, finding) for finding in main_findings[:MAX_REASONS]]
-    if reasons:
-        colour = "invalid" if valid is False else "unknown"  # no green bar beside a remark
-        yield tag("ul", "".join(reasons[:MAX_UNFOLDED_REASONS]), class_=f"why {colour}")
-    if reasons[MAX_UNFOLDED_REASONS:]:
-        more = tag("ul", "".join(reasons[MAX_UNFOLDED_REASONS:]), class_=f"why {colour}")
-        yield tag("details", tag("summary", "More reasons") + more)
-    if remark_items:
-        yield tag("ul", "".join(remark_items), class_="why")
-    if store.drawings(window.record.folder):
-        yield tag("p", tag("a", "The drawings below show why.", href="#drawings"))
-
-
-def _small_run(record: Record) -> Iterator[str]:
-    """Draws the small run that fails."""
+def _counterexample(record: Record) -> Iterator[str]:
     folder = record.folder / store.COUNTEREXAMPLE_FOLDER
-    small_run = read_run(folder) if folder.exists() else None
-    if not small_run or small_run.unreadable_files:  # another version may have written it
-        return
-    yield tag("h2", f"A small run that {'' if record.valid else 'also '}fails")
-    yield tag("p", escape(describe_failure(small_run)), style="white-space: pre-wrap")
-    yield _failure_diagram(Window(small_run, []))
-    yield tag("p", tag("code", escape(store.recorded_command(folder))), class_="note")
+    trial = store.read_run(folder) if folder.exists() else None
+    if trial and not trial.unreadable_files:  # another version may have written it
+        yield tag("h2", "Counterexample")
+        yield tag("p", escape(summary.describe_failure(trial)), class_="multiline")
+        yield diagram.failure_diagram(trial)
+        command = tag("code", escape(store.recorded_command(folder)))
+        yield tag("p", f"To reproduce: {command}", class_="note")
 
 
-def _failure_diagram(window: Window) -> str:
-    """Draws the messages of a failed run, without repeated ones.
+def _findings(
+    record: Record, findings: Sequence[Finding], timeline: charts.Timeline
+) -> Iterator[str]:
+    """Yields the findings that bear on the verdict, followed by the remaining ones."""
+    is_invalid = record.valid is False
+    major_severities = ("cause", "reason", "warning") if is_invalid else ("cause", "reason")
+    major: list[str] = []
+    minor: list[str] = []
+    for number, finding in enumerate(findings):
+        content = _finding(record, finding, has_diagram=number < MAX_DIAGRAMS)
+        item = tag("li", content, class_=f"severity-{finding.severity}")
+        (major if finding.severity in major_severities else minor).append(item)
+    for name, error in (record.unreadable_files | timeline.errors).items():
+        if error:
+            text = escape(f"Cannot read {name}: {error}")
+            minor.append(tag("li", text, class_="severity-warning"))
 
-    Of many messages, keeps those that have most in common with the contradiction.
-    """
-    record = window.record
-    exchanges, marked_ids = choose_exchanges(record), witness.message_ids(record)
-    weights = {
-        message.id: math.inf if message.id in marked_ids else weight
-        for exchange, weight in zip(exchanges, weigh(record, exchanges), strict=True)
-        for message in exchange.both
-    }
-    ids = sorted(weights)
-    if len(ids) > MAX_FAILURE_MESSAGES:
-        places = heaviest([weights[id] for id in ids], MAX_FAILURE_MESSAGES)
-        ids = [id for place, id in enumerate(ids) if place in places]
-    messages = [record.journal[id] for id in ids]
-    # The nodes are set up before the first message
-    lines = [line for line in window.log_lines(messages) if line.time >= messages[0].sent_at]
-    for line in of_network(record):
-        lines.append(LogLine(line.time, line.names[0] or CLIENTS_LANE, line.text))
-    return diagram(messages, lines, marked_ids, remarks(record, exchanges))
+    classes = f"findings {'invalid' if is_invalid else 'unknown'}"
+    if major:
+        yield tag("ul", "".join(major[:MAX_EXPANDED_FINDINGS]), class_=classes)
+    if rest := major[MAX_EXPANDED_FINDINGS:MAX_FINDINGS]:
+        yield _collapsed("More findings", tag("ul", "".join(rest), class_=classes))
+    if minor:
+        yield tag("ul", "".join(minor), class_=classes)
+    if store.drawings(record.folder):
+        yield tag("p", tag("a", "See the anomaly diagrams below.", href="#drawings"))
 
 
-def _finding(window: Window, finding: Finding) -> str:
-    """Writes a finding, and draws the messages that it names."""
-    messages = [window.named_messages[id] for id in finding.messages if id in window.named_messages]
-    drawing = diagram(messages) if messages else ""
-    content = escape(shorten(render(finding, window.record), MAX_REASON_CHARS))
+def _finding(record: Record, finding: Finding, has_diagram: bool) -> str:
+    content = escape(shorten(render(finding, record), MAX_FINDING_CHARS))
     page = f"why/{finding.code}.html"  # written by `make why`
-    if (window.record.folder.resolve().parents[1] / page).is_file():
+    if (record.folder.resolve().parents[1] / page).is_file():
         content += " " + tag("a", "Why does Raft need this rule?", href=f"../../{page}")
-    colour = COLOUR_BY_SEVERITY.get(finding.severity, "")
-    return tag("li", content + drawing, class_=colour)
+    messages = [record.journal[id] for id in finding.messages if id in record.journal]
+    if messages and has_diagram:
+        content += diagram.message_diagram(messages[: diagram.MAX_MESSAGES])
+    return content
 
 
-def _figures(window: Window) -> Iterator[str]:
-    """Yields the workload's figures, named as in the challenges of Fly.io, and a table."""
-    figures, results = [], window.record.results
-    messages_per_op = get(results, "net", "servers", "msgs-per-op")
-    if isinstance(messages_per_op, (int, float)):
-        figures.append(("Messages per operation", f"{messages_per_op:.2f}"))
-    for part, word in (0.5, "Median latency"), (1, "Maximum latency"):
-        latency = get(results, "workload", "stable-latencies", part)
-        if isinstance(latency, (int, float)) and not get(results, "workload", "lost"):
-            figures.append((f"{word} (stable)", f"{latency:,} ms"))
-    if window.operations:
-        figures.insert(0, ("Operations", f"{len(window.operations):,}"))
-        figures.insert(1, ("Served", f"{served_fraction(window.operations):.1%}"))
-    if figures:
-        cards = (tag("div", tag("strong", number) + escape(word)) for word, number in figures)
-        yield tag("div", "".join(cards), class_="figures")
-    if window.operations:
-        head, *rows = table(window.operations)
-        lines = [_row("th", head), *(_row("td", row) for row in rows)]
-        yield tag("div", tag("table", "".join(lines)), class_="scroll")
-        note = legend(window.operations)
-        if len(window.operations) > 2 * charts.SAMPLE_SIZE:
-            note += " Of each type of operations, a sample and the slowest ones are drawn."
+def _collapsed(title: str, content: str) -> str:
+    return tag("details", tag("summary", escape(title)) + content)
+
+
+def _statistics(record: Record, timeline: charts.Timeline) -> Iterator[str]:
+    """Yields the key metrics, named as in Fly.io's challenges, and the table of operations."""
+    operations, metrics = timeline.operations, {}
+    if operations:
+        metrics["Operations"] = f"{len(operations):,}"
+        metrics["Served"] = f"{summary.served_fraction(operations):.1%}"
+    messages_per_op = get(record.results, "net", "servers", "msgs-per-op")
+    if isinstance(messages_per_op, int | float):
+        metrics["Messages per operation"] = f"{messages_per_op:.2f}"
+    for name, latency in summary.stable_latencies(record.results).items():
+        metrics[f"{name.capitalize()} stable latency"] = f"{latency:,} ms"
+    if metrics:
+        cards = (tag("div", tag("strong", value) + name) for name, value in metrics.items())
+        yield tag("div", "".join(cards), class_="metrics")
+    if operations:
+        header, *rows = summary.table(operations)
+        table = _table_row("th", header) + "".join(_table_row("td", row) for row in rows)
+        yield tag("div", tag("table", table), class_="scroll")
+        note = summary.table_legend(operations)
+        if len(operations) > 2 * charts.SAMPLE_SIZE:
+            note += " The charts show the slowest operations and a sample of the others."
         yield tag("p", note, class_="note")
 
 
-def _row(kind: str, cells: list[str]) -> str:
-    return tag("tr", "".join(tag(kind, escape(cell)) for cell in cells))
+def _table_row(cell_tag: str, cells: list[str]) -> str:
+    return tag("tr", "".join(tag(cell_tag, escape(cell)) for cell in cells))
 
 
-def _overview(window: Window) -> Iterator[str]:
-    if window.end > window.start and (overview := charts.overview(window)).height:
-        span = "" if window.is_whole else f" from {seconds(window.start)} to {seconds(window.end)}"
-        yield tag("h2", f"What happened{span}")
-        yield overview.legend() + overview.svg(window.faults)
-        name = "/".join(window.record.folder.resolve().parts[-3:])
-        moment = (window.moment or window.start) / SECOND
-        times = f"{max(0, moment - 0.2):.1f} --to {moment + 0.3:.1f}"
-        example = tag("code", escape(f"{launcher()} report {name} --from {times}"))
-        yield tag("p", f"To draw a stretch of time in detail: {example}", class_="note")
+def _overview(record: Record, timeline: charts.Timeline) -> Iterator[str]:
+    if timeline.end > timeline.start and (chart := charts.overview(timeline)).height:
+        span = _time_range(timeline.start, timeline.end)
+        yield tag("h2", f"Timeline {span}" if timeline.is_zoomed else "Timeline")
+        yield chart.html()
+        folder = "/".join(record.folder.resolve().parts[-3:])
+        focus = (timeline.focus or timeline.start) / SECOND
+        flags = f"--from {max(0, focus - 0.2):.1f} --to {focus + 0.3:.1f}"
+        command = tag("code", escape(f"{launcher()} report {folder} {flags}"))
+        yield tag("p", f"To zoom in: {command}", class_="note")
 
 
-def _traffic(window: Window) -> Iterator[str]:
-    record = window.record
-    can_weigh = len(record.messages) <= MAX_MESSAGES_WEIGHED
-    if window.is_whole and witness.indices(record) and can_weigh:
-        yield tag("h2", "Messages related to the first anomaly")
-        yield _failure_diagram(window)
-    elif times := [message.sent_at for message in window.drawn_messages]:
-        yield tag("h2", escape(f"Messages from {seconds(times[0])} to {seconds(times[-1])}"))
-        yield diagram(window.drawn_messages, window.log_lines(window.drawn_messages))
+def _messages(record: Record, timeline: charts.Timeline) -> str:
+    """Draws the messages that explain the failure, or else a contiguous range of messages."""
+    messages = record.messages
+    if timeline.is_zoomed:
+        messages = [each for each in messages if timeline.start <= each.sent_at <= timeline.end]
+        messages = messages[:MAX_ZOOMED_MESSAGES]
+    elif witness.indices(record) and len(messages) <= MAX_MESSAGES_TO_WEIGH:
+        return tag("h2", "Messages related to the first anomaly") + diagram.failure_diagram(record)
+    elif len(messages) > diagram.MAX_MESSAGES:
+        start = timeline.focus or min((op.start for op in timeline.operations), default=0)
+        first = bisect_left(messages, start, key=lambda message: message.sent_at)
+        if timeline.focus:
+            first = max(0, first - CONTEXT_MESSAGES)
+        messages = messages[first : first + diagram.MAX_MESSAGES]
+    if not messages:
+        return ""
+    heading = tag("h2", f"Messages {_time_range(messages[0].sent_at, messages[-1].sent_at)}")
+    return heading + diagram.message_diagram(messages, diagram.log_lines(record, messages))
 
 
-def _processes(window: Window) -> Iterator[str]:
-    if window.operations and window.end > window.start:
-        chart = charts.processes(window)
-        yield tag("h2", "Operations of each process")
-        yield chart.legend() + chart.svg(window.faults)
+def _time_range(start: int, end: int) -> str:
+    return f"from {seconds(start)} s to {seconds(end)} s"
+
+
+def _processes(timeline: charts.Timeline) -> Iterator[str]:
+    if timeline.operations and timeline.end > timeline.start:
+        yield tag("h2", "Operations by process")
+        yield charts.processes(timeline).html()
 
 
 def _files(folder: Path) -> Iterator[str]:
-    if pictures := store.drawings(folder):
-        yield tag("h2", "Drawings of the checker", id="drawings")
-    for path in pictures[:MAX_INLINE_DRAWINGS]:
+    """Yields the checker's drawings, and links to all files of the run."""
+    if drawings := store.drawings(folder):
+        yield tag("h2", "Anomaly diagrams", id="drawings")
+    for path in drawings[:MAX_DIAGRAMS]:
         image = tag("a", f'<img src="{quote(str(path))}" alt="">', href=quote(str(path)))
-        yield tag("h3", escape(str(path))) + tag("div", image, class_="scroll end")
+        yield tag("h3", escape(str(path))) + tag("div", image, class_="scroll from-right")
     yield tag("h2", "Files")
     entries = sorted(path for path in folder.iterdir() if path.name != FILE_NAME)
     yield tag("p", " ".join(_link(folder, path) for path in entries if path.is_file()))
-    for entry in entries:
-        if entry.is_dir():
-            names = [str(path) for path in entry.rglob("*") if path.is_file()]
-            paths = [entry, *map(Path, sorted(names, key=natural_key)[:MAX_LINKS_PER_FOLDER])]
-            yield tag("p", " ".join(_link(folder, path) for path in paths))
+    for subfolder in filter(Path.is_dir, entries):
+        files = sorted(filter(Path.is_file, subfolder.rglob("*")), key=charts.natural_order)
+        paths = [subfolder, *files[:MAX_LINKS_PER_FOLDER]]
+        yield tag("p", " ".join(_link(folder, path) for path in paths))
 
 
 def _link(folder: Path, path: Path) -> str:

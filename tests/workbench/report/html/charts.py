@@ -1,238 +1,290 @@
-"""Charts on a time axis, as static SVG. Tooltips are <title> elements.
+"""Charts of a run over time, as static SVG.
 
-Widths are in percent, so a chart fits any screen and its text keeps its size. Heights are in
-pixels.
+Horizontal positions are percentages, so that a chart fits any screen without scaling its text.
+Vertical positions are pixels, and times are nanoseconds.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import nlargest
 from html import escape
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
 
-from workbench.clock import MILLISECOND, SECOND, milliseconds
+from workbench.clock import MILLISECOND, SECOND, seconds
 from workbench.model import edn
-from workbench.model.history import OUTCOMES, Operation, outcome, shorten
-from workbench.report.drawing import svg_title, tag
-from workbench.report.html.window import Fault, Window
+from workbench.model.finding import Finding
+from workbench.model.history import OUTCOMES, Op, Operation, clients, operations, outcome, shorten
+from workbench.model.record import Record
+from workbench.report.drawing import describe_operation, tag, tooltip
+from workbench.store import roles
 
-SAMPLE_SIZE = 500  # operations of a type in its sample, and among its slowest ones
+SAMPLE_SIZE = 500  # operations per outcome; as many of the slowest are drawn in addition
 MAX_ROLE_SPANS = 1_000
-RATE_BINS = 100
 MAX_PROCESS_ROWS = 60
-MAX_TOOLTIP_CHARS = 160  # of each value
-MIN_LATENCY_MS = 0.01  # bottom of the logarithmic axis
-MIN_LABELLED_BAR_PERCENT = 7  # of the chart's width
+RATE_BINS = 100
+MIN_LATENCY_MS = 0.01  # the bottom of the logarithmic axis
+MIN_LABELLED_BAR_PERCENT = 7
+LEGEND_ORDER = ("leader", "candidate", "follower", "paused", "down", "fault", *OUTCOMES, "anomaly")
+# Maps nemesis operations to the start-X and stop-X that all other faults use.
+NEMESIS_ALIASES = {
+    "kill": "start-kill",
+    "start": "stop-kill",
+    "pause": "start-pause",
+    "resume": "stop-pause",
+}
 
 
-def seconds(time: float) -> str:
-    return f"{time / SECOND:,.3f} s"
+class Fault(NamedTuple):
+    start: int
+    end: int
+    name: str
+    value: Any  # of the nemesis operation, such as the grudge of a partition
+
+
+Interval = TypeVar("Interval", Fault, Operation, roles.Span)
+
+
+class Timeline:
+    """The operations, faults and roles of a run, optionally within a time range in seconds."""
+
+    def __init__(
+        self, record: Record, findings: Sequence[Finding], start: float | None, end: float | None
+    ) -> None:
+        run_end = max((op.time for op in record.history), default=0)
+        self.is_zoomed = start is not None or end is not None
+        self.start = 0 if start is None else int(start * SECOND)
+        self.end = run_end if end is None else int(end * SECOND)
+        self.errors: dict[str, str] = {}  # by file name
+        try:
+            self.operations = self._visible(operations(clients(record.history), run_end))
+        except ValueError as error:
+            self.operations, self.errors["history.edn"] = [], str(error)
+        self.faults = self._visible(_faults(record.history, run_end))
+        self.role_spans: list[roles.Span] = []
+        for log in sorted(record.folder.glob("node-logs/*.log"), key=natural_order):
+            spans = list(roles.spans(log, run_end))
+            if any(span.state.name != roles.SILENT for span in spans):
+                self.role_spans += self._visible(spans)
+
+        by_index = {i: op for op in self.operations for i in (op.start_index, op.end_index)}
+        indices = [index for finding in findings for index in sorted(finding.operations)]
+        self.anomalous = [by_index[index] for index in indices if index in by_index]
+        times = [finding.time for finding in findings if finding.time is not None]
+        times += [op.start for op in self.anomalous]
+        self.focus = times[0] if times else None  # the time of the most important finding
+
+    def _visible(self, intervals: Iterable[Interval]) -> list[Interval]:
+        return [each for each in intervals if each.start <= self.end and each.end >= self.start]
+
+
+def natural_order(name: str | Path) -> tuple[int, str]:
+    """A sort key that puts n2 before n10."""
+    return len(str(name)), str(name)
+
+
+def _faults(history: Iterable[Op], run_end: int) -> Iterator[Fault]:
+    """Yields the faults. The nemesis logs each start twice, and only the second has the details."""
+    active: dict[str, Fault] = {}
+    for op in history:
+        if op.process != "nemesis":
+            continue
+        verb, _, name = NEMESIS_ALIASES.get(op.f, op.f).partition("-")
+        if verb == "start":
+            start = active[name].start if name in active else op.time
+            active[name] = Fault(start, run_end, name, op.value)
+        elif name in active:
+            yield active.pop(name)._replace(end=op.time)
+    yield from active.values()
 
 
 class Chart:
-    """Rows from top to bottom, on an axis from `start` to `end`, in ns."""
+    """A stack of rows that share a time axis."""
 
-    def __init__(self, start: int, end: int) -> None:
-        self.start, self.end, self.height = start, max(end, start + 1), 0
-        self.parts: list[str] = []
-        self.kinds: dict[str, None] = {}  # classes of the bars, for the legend
+    def __init__(self, timeline: Timeline) -> None:
+        self.timeline = timeline
+        self.height = 0
+        self.elements: list[str] = []
+        self.used_classes: set[str] = set()  # for the legend
 
     def x(self, time: float) -> float:
-        """Returns the place of a time, in percent of the width."""
-        part = (time - self.start) / (self.end - self.start)
-        return round(100 * min(max(part, 0), 1), 2)
+        """Converts a time to a percentage of the chart's width."""
+        fraction = (time - self.timeline.start) / (self.timeline.end - self.timeline.start)
+        return round(100 * min(max(fraction, 0), 1), 2)
 
-    def row(self, label: str, height: int, tooltip: str = "") -> int:
-        """Makes room for a row, and returns its top."""
-        top, self.height = self.height, self.height + height
-        text = escape(label) + (svg_title(tooltip) if tooltip else "")
-        self.parts.append(tag("text", text, x=-8, y=top + height / 2 + 4, text_anchor="end"))
+    def add_row(self, label: str, height: int, title: str = "") -> int:
+        """Appends a row, and returns the y of its top."""
+        top = self.height
+        self.height += height
+        text = escape(label) + (tooltip(title) if title else "")
+        self.elements.append(tag("text", text, x=-8, y=top + height / 2 + 4, text_anchor="end"))
         return top
 
-    def bar(
+    def add_bar(
         self,
         top: float,
         height: float,
         start: float,
         end: float,
-        kind: str,
-        tooltip: str,
+        classes: str,
+        title: str,
         label: str = "",
     ) -> None:
-        """Draws a bar of a kind. The label is left out of a narrow bar."""
-        self.kinds.setdefault(kind.split()[0])
+        """Draws a bar. The label is omitted if the bar is too narrow for it."""
+        self.used_classes.update(classes.split())
         x, width = self.x(start), max(round(self.x(end) - self.x(start), 2), 0.15)
-        place = {"x": f"{x}%", "y": top, "width": f"{width}%", "height": height}
-        self.parts.append(tag("rect", svg_title(tooltip), **place, class_=kind))
+        box = {"x": f"{x}%", "y": top, "width": f"{width}%", "height": height}
+        self.elements.append(tag("rect", tooltip(title), **box, class_=classes))
         if label and width >= MIN_LABELLED_BAR_PERCENT:
-            middle = f"{x + width / 2:.2f}%"
-            text = tag("text", escape(label), x=middle, y=top + height / 2 + 4, class_="on")
-            self.parts.append(text)
+            center = {"x": f"{x + width / 2:.2f}%", "y": top + height / 2 + 4}
+            self.elements.append(tag("text", escape(label), **center, class_="bar-label"))
 
-    def line(self, y: float, label: str) -> None:
-        self.parts.append(tag("line", x1=0, x2="100%", y1=y, y2=y, class_="grid"))
-        self.parts.append(tag("text", label, x=-8, y=y + 4, text_anchor="end"))
+    def add_gridline(self, y: float, label: str) -> None:
+        self.elements.append(tag("line", x1=0, x2="100%", y1=y, y2=y, class_="grid"))
+        self.elements.append(tag("text", label, x=-8, y=y + 4, text_anchor="end"))
 
-    def svg(self, faults: Iterable[Fault]) -> str:
-        """Returns the chart and its axis, on the shades of the faults."""
-        background = []
-        for fault in faults:
-            width = f"{self.x(fault.end) - self.x(fault.start):.2f}%"
-            x = f"{self.x(fault.start)}%"
-            background.append(tag("rect", x=x, width=width, height=self.height, class_="shade"))
-        step = float(f"{(self.end - self.start) / SECOND / 8:.0e}")  # one digit and zeros
-        first = math.ceil(self.start / SECOND / step)
-        for number in range(first, int(self.end / SECOND / step) + 1):
-            x = f"{self.x(number * step * SECOND)}%"
-            background.append(tag("line", x1=x, x2=x, y1=0, y2=self.height, class_="grid"))
-            text = f"{round(number * step, 9):g} s"
-            background.append(tag("text", text, x=x, y=self.height + 15, text_anchor="middle"))
-        markup = "\n".join([*background, *self.parts])
-        return tag("div", tag("svg", markup, height=self.height + 20), class_="chart")
+    def html(self) -> str:
+        """Returns the legend and the chart."""
+        names = [name for name in LEGEND_ORDER if name in self.used_classes]
+        legend = " ".join(tag("span", tag("i", class_=name) + name) for name in names)
+        svg = tag("svg", "\n".join([*self._background(), *self.elements]), height=self.height + 20)
+        return tag("p", legend, class_="legend") + tag("div", svg, class_="chart")
 
-    def legend(self) -> str:
-        """Returns the meanings of the colours that the chart has."""
-        words = {"leader": "", "candidate": "", "follower": "", "paused": "", "down": ""}
-        words |= {"fault": "", **dict.fromkeys(OUTCOMES, ""), "named": "named in the verdict"}
-        entries = [
-            tag("span", tag("i", class_=kind) + (word or kind))
-            for kind, word in words.items()
-            if kind in self.kinds
-        ]
-        return tag("p", " ".join(entries), class_="legend")
+    def _background(self) -> Iterator[str]:
+        """Yields a shaded band for each fault, and the time axis."""
+        for fault in self.timeline.faults:
+            left, right = self.x(fault.start), self.x(fault.end)
+            width = f"{right - left:.2f}%"
+            yield tag("rect", x=f"{left}%", width=width, height=self.height, class_="shade")
+        start, end = self.timeline.start / SECOND, self.timeline.end / SECOND
+        step = float(f"{(end - start) / 8:.0e}")  # rounded to one significant digit
+        for tick in range(math.ceil(start / step), int(end / step) + 1):
+            x, label = f"{self.x(tick * step * SECOND)}%", f"{round(tick * step, 9):g} s"
+            yield tag("line", x1=x, x2=x, y1=0, y2=self.height, class_="grid")
+            yield tag("text", label, x=x, y=self.height + 15, text_anchor="middle")
 
 
-def overview(window: Window) -> Chart:
-    """Draws the faults, the nodes' roles, the latencies and the rate."""
-    chart = Chart(window.start, window.end)
-    for name in sorted({fault.name for fault in window.faults}):
-        top = chart.row(name, 22)
-        for fault in window.faults:
-            if fault.name == name:
-                tooltip = f"{name} from {seconds(fault.start)} to {seconds(fault.end)}"
-                tooltip += f"\n{fault.details}"
-                chart.bar(top + 4, 14, fault.start, fault.end, "fault", tooltip)
-    if window.faults:
-        chart.height += 10
-    _roles(chart, window)
-    if window.role_spans:
-        chart.height += 10
-    if window.operations:
-        _latencies(chart, window)
-        _rate(chart, window.operations)
+def overview(timeline: Timeline) -> Chart:
+    """Charts the faults, the nodes' roles, the latencies and the throughput."""
+    chart = Chart(timeline)
+    if timeline.faults:
+        _add_faults(chart, timeline.faults)
+    if timeline.role_spans:
+        _add_roles(chart, timeline.role_spans)
+    if timeline.operations:
+        _add_latencies(chart, timeline.operations)
+        _add_throughput(chart, timeline.operations)
     return chart
 
 
-def _roles(chart: Chart, window: Window) -> None:
-    nodes = dict.fromkeys(span.node for span in window.role_spans)
-    height = 24 if len(nodes) < 10 else 14
-    tops = {node: chart.row(node, height) for node in nodes}
-    spans = nlargest(MAX_ROLE_SPANS, window.role_spans, key=lambda span: span.end - span.start)
-    for node, start, end, (state, term, reason) in spans:
-        tooltip = f"{node} from {seconds(start)} to {seconds(end)}: {state}"
+def _add_faults(chart: Chart, faults: Sequence[Fault]) -> None:
+    tops = {name: chart.add_row(name, 22) for name in sorted({fault.name for fault in faults})}
+    for start, end, name, value in faults:
+        title = f"{name} from {seconds(start)} s to {seconds(end)} s\n{edn.dumps(value)}"
+        chart.add_bar(tops[name] + 4, 14, start, end, "fault", title)
+    chart.height += 10
+
+
+def _add_roles(chart: Chart, spans: Sequence[roles.Span]) -> None:
+    nodes = dict.fromkeys(span.node for span in spans)
+    is_compact = len(nodes) >= 10
+    height = 14 if is_compact else 24
+    tops = {node: chart.add_row(node, height) for node in nodes}
+    longest = nlargest(MAX_ROLE_SPANS, spans, key=lambda span: span.end - span.start)
+    for node, start, end, (role, term, reason) in longest:
+        title = f"{node} from {seconds(start)} s to {seconds(end)} s: {role}"
         if reason:
-            tooltip += f"\nterm {term}: {reason}"
-        label = f"term {term}" if state == "leader" and height > 20 else ""
-        chart.bar(tops[node] + 2, height - 4, start, end, state, tooltip, label)
+            title += f"\nterm {term}: {reason}"
+        label = f"term {term}" if role == "leader" and not is_compact else ""
+        chart.add_bar(tops[node] + 2, height - 4, start, end, role, title, label)
+    chart.height += 10
 
 
-def _operations_to_draw(window: Window) -> Iterator[Operation]:
-    """Yields the operations to draw. If a type has many: a sample, and the slowest ones."""
+def _add_latencies(chart: Chart, ops: Sequence[Operation]) -> None:
+    """Draws a scatter plot with a logarithmic axis."""
+
+    def decade(latency: float) -> float:
+        return math.log10(max(latency / MILLISECOND / MIN_LATENCY_MS, 1))
+
+    def y(decade: float) -> float:
+        return round(top + 132 - 126 * decade / decades, 1)
+
+    decades = max(2, math.ceil(decade(max(op.latency for op in ops))))
+    chart.add_row("latency", 20)
+    top = chart.add_row("", 140)
+    for tick in range(decades + 1):
+        chart.add_gridline(y(tick), f"{MIN_LATENCY_MS * 10**tick:g} ms")
+    for op in _sample(ops):
+        dot = {"cx": f"{chart.x(op.start)}%", "cy": y(decade(op.latency)), "r": 2.2}
+        title = tooltip(describe_operation(op))
+        chart.elements.append(tag("circle", title, **dot, class_=outcome(op)))
+        chart.used_classes.add(outcome(op))
+
+
+def _add_throughput(chart: Chart, ops: Iterable[Operation]) -> None:
+    """Draws a histogram of completions per second, stacked by outcome."""
+    start, end = chart.timeline.start, chart.timeline.end
+    bin_width = (end - start) / RATE_BINS
+    bins: dict[int, Counter[str]] = defaultdict(Counter)
+    for op in ops:
+        if op.end <= end:
+            bins[min(RATE_BINS - 1, int((op.end - start) / bin_width))][outcome(op)] += 1
+    peak = max((counts.total() for counts in bins.values()), default=1)
+
+    chart.add_row("rate", 20)
+    top = chart.add_row("", 70)
+    chart.add_gridline(top + 12, f"{peak * SECOND / bin_width:,.0f}/s")
+    for number, counts in sorted(bins.items()):
+        left, y = start + bin_width * number, top + 68.0
+        for name in filter(counts.get, OUTCOMES):
+            height = 56 * counts[name] / peak
+            y -= height
+            title = f"{counts[name] * SECOND / bin_width:,.1f}/s {name} at {seconds(left)} s"
+            chart.add_bar(round(y, 1), round(height, 1), left, left + 0.9 * bin_width, name, title)
+
+
+def processes(timeline: Timeline) -> Chart:
+    """Charts each operation as a bar in the row of its process."""
+    chart, height = Chart(timeline), 14
+    rows = _process_rows(timeline.operations)
+    tops: dict[int | str, int] = {}
+    for row in rows[:MAX_PROCESS_ROWS]:
+        names = ", ".join(map(str, row))
+        tops |= dict.fromkeys(row, chart.add_row(shorten(names, 9), height, f"process {names}"))
+    if hidden := len(rows[MAX_PROCESS_ROWS:]):
+        chart.add_row(f"+ {hidden:,}", height, f"{hidden:,} more rows")
+    anomalous = {op.start_index for op in timeline.anomalous}
+    for op in [*_sample(timeline.operations), *timeline.anomalous]:
+        if op.process in tops:
+            classes = f"{outcome(op)} anomaly" if op.start_index in anomalous else outcome(op)
+            title = describe_operation(op)
+            chart.add_bar(tops[op.process] + 2, height - 4, op.start, op.end, classes, title)
+    return chart
+
+
+def _process_rows(ops: Iterable[Operation]) -> list[list[int | str]]:
+    """Packs processes into rows. A new process reuses the row of one that has finished."""
+    lifetimes: dict[int | str, tuple[int, int]] = {}
+    for op in ops:
+        start, end = lifetimes.get(op.process, (op.start, op.end))
+        lifetimes[op.process] = min(start, op.start), max(end, op.end)
+    rows: list[list[int | str]] = []
+    for process, (start, _) in lifetimes.items():
+        if free_row := next((row for row in rows if lifetimes[row[-1]][1] <= start), None):
+            free_row.append(process)
+        else:
+            rows.append([process])
+    return sorted(rows, key=lambda row: natural_order(str(row[0])))
+
+
+def _sample(all_ops: Sequence[Operation]) -> Iterator[Operation]:
+    """Yields the operations to draw. A frequent outcome is sampled, but keeps its slowest."""
     for name in OUTCOMES:
-        ops = [op for op in window.operations if outcome(op) == name]
+        ops = [op for op in all_ops if outcome(op) == name]
         if len(ops) > 2 * SAMPLE_SIZE:
             yield from ops[:: len(ops) // SAMPLE_SIZE]
             ops = nlargest(SAMPLE_SIZE, ops, key=lambda op: op.latency)
         yield from ops
-
-
-def _latencies(chart: Chart, window: Window) -> None:
-    """Draws a dot for an operation."""
-    max_latency = max(op.latency for op in window.operations) / MILLISECOND
-    decades = max(2, math.ceil(math.log10(max(max_latency, MIN_LATENCY_MS) / MIN_LATENCY_MS)))
-    chart.row("latency", 20)
-    top = chart.row("", 140)
-
-    def y(latency: float) -> float:
-        part = math.log10(max(latency / MILLISECOND, MIN_LATENCY_MS) / MIN_LATENCY_MS) / decades
-        return round(top + 132 - 126 * part, 1)
-
-    for decade in range(decades + 1):
-        latency_ms = MIN_LATENCY_MS * 10**decade
-        chart.line(y(latency_ms * MILLISECOND), f"{latency_ms:g} ms")
-    for op in _operations_to_draw(window):
-        place = {"cx": f"{chart.x(op.start)}%", "cy": y(op.latency), "r": 2.2}
-        chart.kinds.setdefault(outcome(op))
-        chart.parts.append(tag("circle", svg_title(_tooltip(op)), **place, class_=outcome(op)))
-
-
-def _rate(chart: Chart, ops: Iterable[Operation]) -> None:
-    """Draws how many operations ended in each part of the time."""
-    chart.row("rate", 20)
-    top, width = chart.row("", 70), (chart.end - chart.start) / RATE_BINS
-    bins: dict[int, Counter[str]] = defaultdict(Counter)
-    for op in ops:
-        if op.end <= chart.end:
-            bins[min(RATE_BINS - 1, int((op.end - chart.start) / width))][outcome(op)] += 1
-    peak = max((counts.total() for counts in bins.values()), default=1)
-    chart.line(top + 12, f"{peak * SECOND / width:,.0f}/s")
-    for place, counts in sorted(bins.items()):
-        start, y = chart.start + width * place, top + 68.0
-        for kind in OUTCOMES:
-            if counts[kind]:
-                height = 56 * counts[kind] / peak
-                y -= height
-                tooltip = f"{counts[kind] * SECOND / width:,.1f}/s {kind} at {seconds(start)}"
-                end = start + 0.9 * width
-                chart.bar(round(y, 1), round(height, 1), start, end, kind, tooltip)
-
-
-def processes(window: Window) -> Chart:
-    """Draws the operations of each process. A new process takes the row of one that has ended."""
-    chart = Chart(window.start, window.end)
-    rows = _rows(window.operations)
-    row_of = {process: row for row, members in enumerate(rows) for process in members}
-    height = 14
-    for members in rows[:MAX_PROCESS_ROWS]:
-        names = ", ".join(map(str, members))
-        chart.row(shorten(names, 9), height, f"process {names}")
-    named_indices = {op.start_index for op in window.named_operations}
-    for op in [*_operations_to_draw(window), *window.named_operations]:
-        if (row := row_of[op.process]) < MAX_PROCESS_ROWS:
-            kind = outcome(op)
-            if op.start_index in named_indices:
-                chart.kinds.setdefault("named")
-                kind += " named"
-            chart.bar(row * height + 2, height - 4, op.start, op.end, kind, _tooltip(op))
-    if len(rows) > MAX_PROCESS_ROWS:
-        hidden_rows = len(rows) - MAX_PROCESS_ROWS
-        chart.row(f"+ {hidden_rows:,}", height, f"and {hidden_rows:,} more processes")
-    return chart
-
-
-def _rows(ops: Iterable[Operation]) -> list[list[int | str]]:
-    """Places processes on rows: each on the first row whose last process has ended."""
-    spans: dict[int | str, tuple[int, int]] = {}
-    for op in ops:
-        start, end = spans.get(op.process, (op.start, op.end))
-        spans[op.process] = min(start, op.start), max(end, op.end)
-    rows: list[list[int | str]] = []
-    for process, (start, _) in spans.items():
-        free_rows = (row for row in rows if spans[row[-1]][1] <= start)
-        if row := next(free_rows, None):
-            row.append(process)
-        else:
-            rows.append([process])
-    return sorted(rows, key=lambda row: str(row[0]).rjust(20))
-
-
-def _tooltip(op: Operation) -> str:
-    """Describes an operation in a few lines."""
-    error = "" if op.error is None else f", {shorten(edn.dumps(op.error), MAX_TOOLTIP_CHARS)}"
-    return (
-        f"process {op.process}: {shorten(str(op), MAX_TOOLTIP_CHARS)}\n"
-        f"{outcome(op)} after {milliseconds(op.latency)} ms{error}\n"
-        f"at {seconds(op.start)}, event {op.start_index}"
-    )

@@ -1,213 +1,241 @@
-"""Draws messages as Maelstrom's messages.svg does: a line from sender to receiver, time goes down.
+"""Draws a Lamport diagram like Maelstrom's messages.svg, with time running downwards.
 
-Each event has a row of its own, so that the labels do not cover each other. The rows show the order
-of events, not the time between them. All clients share a column. A node's lines on stderr are on
-its column: after the messages that it got, and before those that it sent then.
+Each node has a lane, and all clients share one. Rows show the order of events, not the time between
+them, so that labels never overlap. A node's log lines appear in its lane. Horizontal positions are
+percentages, and vertical positions are pixels.
 """
 
 from __future__ import annotations
 
-import json
 import math
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from html import escape
-from types import MappingProxyType
+from itertools import islice
+from typing import NamedTuple
 
-from workbench.model.history import shorten
+from workbench.clock import SECOND, seconds
+from workbench.model.history import MAX_EXCERPT_CHARS, MAX_VALUE_CHARS, shorten
 from workbench.model.journal import Envelope
-from workbench.report.drawing import svg_title, tag
-from workbench.report.html.charts import seconds
-from workbench.report.html.window import LOG_RESOLUTION_NS, LogLine, natural_key
-from workbench.report.trace import MARK
-from workbench.report.trace.wording import IDS
+from workbench.model.record import Record
+from workbench.report import trace
+from workbench.report.drawing import tag, tooltip
+from workbench.report.html.charts import natural_order
+from workbench.report.selection import Selection
 from workbench.store import node_log
 
-ROW_HEIGHT, HEADER_HEIGHT = 20, 26  # pixels
-LABEL_OFFSET = 6  # pixels above a line, so that the label's background does not cover the line
+MAX_MESSAGES = 60
+MAX_LOG_LINES = 50
+LOG_RESOLUTION = 1000  # ns; simulated nodes' logs round their times to this
+CLIENTS_LANE = "clients"
+HEADER_HEIGHT = 26
+ROW_HEIGHT = 20
+LABEL_OFFSET = 6  # keeps a label's halo from covering its arrow
 MIN_LANE_WIDTH = 38  # pixels
-MAX_BODY_CHARS = 40
-CLIENTS_LANE = "clients"  # all clients share one column
-MAX_LOG_LINE_CHARS = 60
-DIAGRAM_WIDTH_CHARS = 170
+CHARS_PER_PERCENT = 1.7  # on a desktop screen
+
 DATE_PREFIX = re.compile(r"^\d{4}[-/]\d\d[-/]\d\d[T ][\d:.,]+Z?\s*")
-MARKERS = (
+NOISY_LOG_LINE = re.compile(
+    r"""
+      :\ start\ 1$                              # a node's first start
+    | ^[^{]*\{.*"dest":.*\}                     # a message; anchored to avoid quadratic time
+    | \b(Received|Sending|Envelope):?\ \{       # a message, as Maelstrom's libraries log it
+    | ^\s | ^\W+$                               # a stack frame or a separator
+    | ^goroutine\ \d | ^created\ by\  | \((0x[\da-f,\ x]*|\.\.\.)\)$   # Go's stack traces
+    """,
+    re.VERBOSE,
+)
+ARROW_MARKERS = (
     '<marker id="tip" markerUnits="userSpaceOnUse" markerWidth="10" markerHeight="10" refX="7" '
     'refY="4" orient="auto">'
     '<path d="M0 1L8 4L0 7z" class="tip"/></marker>'
     '<marker id="lost" markerWidth="9" markerHeight="9" refX="4" refY="4">'
     '<path d="M1 1L7 7M1 7L7 1" class="cross"/></marker>'
 )
+SEND, RECEIVE, LOG = range(3)
 
 
-def lane(name: str) -> str:
+class LogLine(NamedTuple):
+    time: int  # ns
+    node: str
+    text: str
+
+
+class Event(NamedTuple):
+    """Something that needs a row. Events sort in the order in which they are drawn."""
+
+    time: int  # ns
+    message_id: float  # for a log line, a value between two ids
+    kind: int  # SEND, RECEIVE or LOG
+    line_number: int = 0
+
+
+def failure_diagram(record: Record) -> str:
+    """Draws the messages that explain a failure, with the same annotations as its trace."""
+    selection = Selection(record)
+    messages = selection.messages(MAX_MESSAGES)
+    # The selection omits the nodes' setup, so omit what they logged during it too.
+    lines = [line for line in log_lines(record, messages) if line.time >= messages[0].sent_at]
+    for event in trace.network_events(record):
+        lines.append(LogLine(event.time, event.names[0] or CLIENTS_LANE, event.text))
+    notes = {each.request.id: trace.repeats_note(each) for each in selection.exchanges}
+    notes |= dict.fromkeys(selection.stale_reads, trace.STALE_READ_NOTE)
+    return message_diagram(messages, lines, selection.marked, notes)
+
+
+def log_lines(record: Record, messages: Sequence[Envelope]) -> list[LogLine]:
+    """Returns the first lines that the nodes logged while these messages were exchanged.
+
+    If the messages include the run's first or last one, the range is open at that end.
+    """
+    if not messages:
+        return []
+    start = -math.inf if messages[0] is record.messages[0] else messages[0].sent_at
+    last_time = max(max(message.received_at, default=message.sent_at) for message in messages)
+    end = math.inf if messages[-1] is record.messages[-1] else last_time + LOG_RESOLUTION
+    selected: list[LogLine] = []
+    for log in sorted(record.folder.glob("node-logs/*.log")):
+        lines = (
+            LogLine(round(time * SECOND), log.stem, text)
+            for time, text in node_log.read(log)
+            if not NOISY_LOG_LINE.search(text)
+        )
+        selected += islice((line for line in lines if start <= line.time <= end), MAX_LOG_LINES)
+    return sorted(selected, key=lambda line: line.time)[:MAX_LOG_LINES]
+
+
+def message_diagram(
+    messages: Sequence[Envelope],
+    lines: Sequence[LogLine] = (),
+    marked: Collection[int] = (),
+    notes: Mapping[int, str] = {},
+) -> str:
+    """Draws messages and log lines. `marked` and `notes` refer to messages by their ids."""
+    log_events = [_log_event(line, number, messages) for number, line in enumerate(lines)]
+    ys = _assign_rows(messages, log_events)
+    names = {_lane(name) for message in messages for name in (message.src, message.dest)}
+    names.update(line.node for line in lines)
+    lanes = sorted(names, key=lambda name: (name != CLIENTS_LANE, natural_order(name)))
+    xs = {name: (number + 0.5) * 100 / len(lanes) for number, name in enumerate(lanes)}
+    height = max(ys.values(), default=HEADER_HEIGHT) + 12
+
+    arrows: list[str] = []
+    labels: dict[int, str] = {}  # by y: a message to several nodes has only one label
+    for message in messages:
+        is_marked = message.id in marked
+        x1, x2 = xs[_lane(message.src)], xs[_lane(message.dest)]
+        y = ys[Event(message.sent_at, message.id, SEND)]
+        for time in message.received_at:
+            end_y = ys[Event(time, message.id, RECEIVE)]
+            arrows.append(_arrow(message, x1, y, x2, end_y, is_marked))
+        if not message.received_at:
+            direction = 1 if x1 < x2 else -1
+            end_x, end_y = x2 - direction * 30 / len(lanes), y + ROW_HEIGHT // 2  # between lanes
+            arrows.append(_arrow(message, x1, y, end_x, end_y, is_marked))
+            arrows.append(_text(escape(message.lost), end_x, end_y + 4, direction, "label wide"))
+        labels.setdefault(y, _label(message, x1, x2, y, is_marked, notes.get(message.id, "")))
+    for line, event in zip(lines, log_events, strict=True):
+        labels[ys[event]] = _log_label(line, xs[line.node], ys[event])
+
+    content = "\n".join([ARROW_MARKERS, *_axes(xs, ys, height), *arrows, *labels.values()])
+    svg = tag("svg", content, height=height + 6, style=f"min-width: {MIN_LANE_WIDTH * len(xs)}px")
+    return tag("div", svg, class_="chart scroll")
+
+
+def _lane(name: str) -> str:
     return CLIENTS_LANE if re.fullmatch(r"c\d+", name) else name
 
 
-def diagram(
-    messages: Sequence[Envelope],
-    log_lines: Sequence[LogLine] = (),
-    marked_ids: Collection[int] = (),
-    remarks: Mapping[int, str] = MappingProxyType({}),
-) -> str:
-    """Draws these messages, and what nodes wrote. Some may be marked or have remarks, by id."""
-    names = {lane(name) for message in messages for name in (message.src, message.dest)}
-    names |= {line.node for line in log_lines}
-    order = sorted(names, key=lambda name: (name != CLIENTS_LANE, natural_key(name)))
-    columns = {name: (place + 0.5) * 100 / len(order) for place, name in enumerate(order)}
-    places = [_place(line, number, messages) for number, line in enumerate(log_lines, 2)]
-    rows = _rows(messages, places)
-    height = HEADER_HEIGHT + ROW_HEIGHT * (1 + max(rows.values(), default=0))
-    parts = [MARKERS]
-    for name, x in columns.items():
-        place = f"{x:.2f}%"
-        parts.append(tag("text", escape(name), x=place, y=14, text_anchor="middle", class_="name"))
-        parts.append(tag("line", x1=place, x2=place, y1=20, y2=height, class_="grid"))
-    last_text, last_row = "", -1
-    for (time, *_), row in rows.items():
-        if (text := f"{time / 1e9:.4f}") != last_text and row > last_row:
-            last_text, last_row = text, row
-            parts.append(
-                tag("text", text, x=-8, y=_row_y(row) + 4, text_anchor="end", class_="time")
-            )
-    labels, labelled_ys = [], {-1}
+def _log_event(line: LogLine, number: int, messages: Sequence[Envelope]) -> Event:
+    """Orders a log line after what its node received, but before what it sent at the same time."""
     for message in messages:
-        x1, x2 = columns[lane(message.src)], columns[lane(message.dest)]
-        y1 = _row_y(rows[message.sent_at, message.id, 0])
-        tooltip = svg_title(_tooltip(message))
-        colour = " marked" if message.id in marked_ids else ""
-        for time in message.received_at:
-            y2 = _row_y(rows[time, message.id, 1])
-            parts.append(_line(x1, y1, x2, y2, f"arrow{colour}", "tip", tooltip))
-        if not message.received_at:
-            gap = 30 / len(order)  # a lost message's line ends between two columns
-            x = x2 - gap if x1 < x2 else x2 + gap
-            y = y1 + ROW_HEIGHT / 2
-            parts.append(_line(x1, y1, x, y, f"arrow lost{colour}", "lost", tooltip))
-            side, anchor = (9, "start") if x1 < x2 else (-9, "end")
-            labels.append(
-                tag(
-                    "text",
-                    escape(message.lost),
-                    x=f"{x:.2f}%",
-                    dx=side,
-                    y=y + 4,
-                    text_anchor=anchor,
-                    class_="label wide",
-                )
-            )
-        if y1 not in labelled_ys:  # copies of a message share a row and a label
-            mark = f"{MARK} " if message.id in marked_ids else ""
-            remark = remarks.get(message.id, "")
-            labels.append(_label(message, x1, x2, y1, tooltip, mark, remark))
-            labelled_ys.add(y1)
-    for line, event in zip(log_lines, places, strict=True):
-        text = line.text.removeprefix(node_log.MARK_PREFIX).removeprefix(line.node).lstrip(": ")
-        text = DATE_PREFIX.sub("", text)
-        tooltip = svg_title(f"{line.node} at {seconds(line.time)}\n{line.text}")
-        x = columns[line.node]
-        labels.append(
-            tag(
-                "text",
-                escape(shorten(text, MAX_LOG_LINE_CHARS)) + tooltip,
-                x=f"{x:.2f}%",
-                y=_row_y(rows[event]) - LABEL_OFFSET,
-                text_anchor="end" if x > 75 else "middle",
-                class_="said mark" if line.text.startswith(node_log.MARK_PREFIX) else "said",
-            )
-        )
-    width = f"min-width: {MIN_LANE_WIDTH * len(order)}px"
-    drawing = tag("svg", "\n".join(parts + labels), height=height + 6, style=width)
-    return tag("div", drawing, class_="chart scroll")
+        if message.src == line.node and abs(message.sent_at - line.time) <= LOG_RESOLUTION:
+            return Event(message.sent_at, message.id - 0.5, LOG, number)
+    return Event(line.time + LOG_RESOLUTION, math.inf, LOG, number)
 
 
-def _row_y(row: int) -> int:
-    return HEADER_HEIGHT + ROW_HEIGHT * row + 8
+def _assign_rows(messages: Sequence[Envelope], log_events: Sequence[Event]) -> dict[Event, int]:
+    """Returns the y of each event, in order.
 
-
-# Sort key of a row: time, message id, and kind (0: sending, 1: receipt, from 2: a log line).
-Event = tuple[int, float, int]
-
-
-def _place(line: LogLine, number: int, messages: Sequence[Envelope]) -> Event:
-    """Returns the place of a line among the events: before what its node sent at the same time."""
-    for message in messages:
-        if message.src == line.node and abs(message.sent_at - line.time) <= LOG_RESOLUTION_NS:
-            return message.sent_at, message.id - 0.5, number
-    return line.time + LOG_RESOLUTION_NS, math.inf, number
-
-
-def _rows(messages: Sequence[Envelope], places: Sequence[Event]) -> dict[Event, int]:
-    """Gives each event a row: a sending (time, id, 0), a receipt (time, id, 1), or a line.
-
-    Events share a row if they directly follow each other, and are a sending and its receipt,
-    receipts at the same time, or the sendings (or receipts) of one text to several nodes.
+    Consecutive events share a row if they are the sending and the receipt of one message,
+    simultaneous receipts, or the sending or receipt of the same payload by several nodes.
     """
-    by_id = {message.id: message for message in messages}
+    by_id: dict[float, Envelope] = {message.id: message for message in messages}
 
-    def has_copy(id: float, other_id: float) -> bool:
-        first, second = by_id.get(int(other_id)), by_id[int(id)]
-        if first is None or first.src != second.src or first.dest == second.dest:
+    def shares_row(previous: Event, event: Event) -> bool:
+        if LOG in (previous.kind, event.kind):
             return False
-        return IDS.sub("", first.body) == IDS.sub("", second.body)
+        if event.kind != previous.kind:
+            return event.kind == RECEIVE and event.message_id == previous.message_id
+        a, b = by_id[previous.message_id], by_id[event.message_id]
+        if event.kind == RECEIVE and (event.time == previous.time or a is b):
+            return True
+        return a.src == b.src and a.dest != b.dest and a.payload == b.payload
 
-    events = {(message.sent_at, message.id, 0) for message in messages}
-    events |= {(time, message.id, 1) for message in messages for time in message.received_at}
-    rows: dict[Event, int] = {}
-    row, last_event = -1, (0, -1.0, 0)
-    for event in sorted([*events, *places]):
-        time, id, kind = event
-        last_time, last_id, last_kind = last_event
-        is_shared = kind == 1 and (last_id == id or (last_time, last_kind) == (time, 1))
-        is_copy = kind == last_kind and kind < 2 and has_copy(id, last_id)
-        if not (is_shared or is_copy):
-            row += 1
-        last_event, rows[event] = event, row
-    return rows
-
-
-def _line(x1: float, y1: float, x2: float, y2: float, kind: str, end: str, tooltip: str) -> str:
-    place = {"x1": f"{x1:.2f}%", "y1": y1, "x2": f"{x2:.2f}%", "y2": y2}
-    return tag("line", tooltip, **place, class_=kind, marker_end=f"url(#{end})")
+    events = set(log_events)
+    for message in messages:
+        events.add(Event(message.sent_at, message.id, SEND))
+        events.update(Event(time, message.id, RECEIVE) for time in message.received_at)
+    ys: dict[Event, int] = {}
+    y, previous = HEADER_HEIGHT + 8, None
+    for event in sorted(events):
+        if previous and not shares_row(previous, event):
+            y += ROW_HEIGHT
+        ys[event], previous = y, event
+    return ys
 
 
-def _label(
-    message: Envelope, x1: float, x2: float, y: float, tooltip: str, mark: str, remark: str
-) -> str:
-    """Writes the type and the beginning of the body beside the sender, towards the receiver."""
-    ends = message.src, message.dest
-    client_names = "".join(f"{name} " for name in ends if lane(name) == CLIENTS_LANE)
-    name = mark + client_names + message.type
-    is_rightward = x1 < x2
-    if not is_rightward and len(name) > x1 * DIAGRAM_WIDTH_CHARS / 100:  # would cover the times
-        x1, is_rightward = x2, True
-    free_percent = 100 - x1 if is_rightward else x1
-    room = min(MAX_BODY_CHARS, int(free_percent * DIAGRAM_WIDTH_CHARS / 100) - len(name))
-    content = _content(message)
-    if len(content) > room:
-        content = f"{content[: room - 1]}…" if room > 8 else ""
-    text = escape(name) + tag("tspan", f" {escape(content)}", class_="wide") + remark + tooltip
-    place = {"x": f"{x1:.2f}%", "dx": 8 if is_rightward else -8, "y": y - LABEL_OFFSET}
-    anchor = "start" if is_rightward else "end"
-    return tag("text", text, **place, text_anchor=anchor, class_="label")
+def _axes(xs: Mapping[str, float], ys: Mapping[Event, int], height: int) -> Iterator[str]:
+    """Yields the lanes, and a timestamp for each row whose time differs from the one above."""
+    for name, x in xs.items():
+        yield _text(escape(name), x, 14, 0, "name")
+        yield tag("line", x1=f"{x:.2f}%", x2=f"{x:.2f}%", y1=20, y2=height, class_="grid")
+    last_time, last_y = "", 0
+    for event, y in ys.items():
+        time = f"{event.time / SECOND:.4f}"
+        if time != last_time and y > last_y:
+            yield _text(time, 0, y + 4, -1, "time")
+            last_time, last_y = time, y
 
 
-def _content(message: Envelope) -> str:
-    """Returns the body without the entries that each message has."""
-    try:
-        body = json.loads(message.body)
-    except ValueError:  # an excerpt
-        return message.body
-    for name in ("type", "msg_id", "in_reply_to"):
-        body.pop(name, None)
-    return " ".join(
-        f"{name} {json.dumps(value, ensure_ascii=False)}" for name, value in body.items()
-    )
+def _text(content: str, x: float, y: float, direction: int, classes: str) -> str:
+    """Places text to the left of x (direction -1), centered on it (0), or to its right (1)."""
+    anchor = {-1: "end", 0: "middle", 1: "start"}[direction]
+    position = {"x": f"{x:.2f}%", "dx": 8 * direction, "y": y}
+    return tag("text", content, **position, text_anchor=anchor, class_=classes)
 
 
-def _tooltip(message: Envelope) -> str:
-    arrivals = " and ".join(map(seconds, message.received_at))
-    return (
-        f"{message.src} to {message.dest}, sent at {seconds(message.sent_at)}, "
-        f"{f'received at {arrivals}' if arrivals else 'not received'}\n{message.body}"
-    )
+def _arrow(message: Envelope, x1: float, y1: int, x2: float, y2: int, is_marked: bool) -> str:
+    classes = "arrow" + ("" if message.received_at else " lost") + (" marked" if is_marked else "")
+    marker = "url(#tip)" if message.received_at else "url(#lost)"
+    ends = {"x1": f"{x1:.2f}%", "y1": y1, "x2": f"{x2:.2f}%", "y2": y2}
+    return tag("line", _message_tooltip(message), **ends, class_=classes, marker_end=marker)
+
+
+def _label(message: Envelope, x1: float, x2: float, y: int, is_marked: bool, note: str) -> str:
+    """Labels a message next to its sender, on the side of its receiver."""
+    client_names = [name for name in (message.src, message.dest) if _lane(name) == CLIENTS_LANE]
+    type, _, fields = trace.format_message(message, MAX_EXCERPT_CHARS).partition(" ")
+    name = " ".join([trace.MARK] * is_marked + client_names + [type])
+    x, direction = x1, 1 if x1 < x2 else -1
+    if direction < 0 and len(name) > x1 * CHARS_PER_PERCENT:  # it would cover the timestamps
+        x, direction = x2, 1
+    room = int((100 - x if direction > 0 else x) * CHARS_PER_PERCENT) - len(name)
+    fields = shorten(fields, min(room, MAX_VALUE_CHARS)) if room > 8 else ""
+    content = escape(name) + tag("tspan", f" {escape(fields)}", class_="wide") + escape(note)
+    return _text(content + _message_tooltip(message), x, y - LABEL_OFFSET, direction, "label")
+
+
+def _log_label(line: LogLine, x: float, y: int) -> str:
+    text = line.text.removeprefix(node_log.MARK_PREFIX).removeprefix(line.node).lstrip(": ")
+    content = escape(shorten(DATE_PREFIX.sub("", text), MAX_VALUE_CHARS))
+    content += tooltip(f"{line.node} at {seconds(line.time)} s\n{line.text}")
+    classes = "log event" if line.text.startswith(node_log.MARK_PREFIX) else "log"
+    return _text(content, x, y - LABEL_OFFSET, -1 if x > 75 else 0, classes)
+
+
+def _message_tooltip(message: Envelope) -> str:
+    arrivals = " and ".join(f"{seconds(time)} s" for time in message.received_at)
+    delivery = f"received at {arrivals}" if arrivals else "never received"
+    route = f"{message.src} to {message.dest}"
+    return tooltip(f"{route}, sent at {seconds(message.sent_at)} s, {delivery}\n{message.body}")

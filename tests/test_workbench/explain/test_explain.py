@@ -1,4 +1,4 @@
-"""Findings about a whole run, and the journal that they are derived from."""
+"""Findings that are derived from the record of a run."""
 
 from __future__ import annotations
 
@@ -18,48 +18,46 @@ from workbench.model.edn import keyed
 from workbench.model.finding import Finding
 from workbench.model.history import Op
 from workbench.model.journal import Envelope, Journal
+from workbench.model.options import Options
 from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Pipes, Record, RequestTimeout
 from workbench.model.verdict import reason, warning
 
 
+def options(node_count: int) -> Options:
+    return flags.parse(["--bin", str(ROOT / "raft.py"), "--node-count", str(node_count)])
+
+
 def test_kill_explains_a_timeout(tmp_path: Path) -> None:
-    mute = '@node.on("echo")\ndef echo(msg): pass'
-    words = "-w echo --time-limit 10 --rate 20 --concurrency 20 --nemesis kill --nemesis-interval 3"
-    find(findings(simulate(tmp_path, mute, words)), "node-unavailable", case="killed", nodes=["n0"])
+    silent = '@node.on("echo")\ndef echo(msg): pass'
+    args = "-w echo --time-limit 10 --rate 20 --concurrency 20 --nemesis kill --nemesis-interval 3"
+    find(
+        findings(simulate(tmp_path, silent, args)), "node-unavailable", case="killed", nodes=["n0"]
+    )
 
 
 @pytest.mark.parametrize("lost", ["down", ""])
-def test_a_node_is_not_blamed_for_a_request_that_has_not_reached_it(
-    lost: str, tmp_path: Path
-) -> None:
-    """The node was down, or the run ended first. The node's last action is not the cause."""
-    texts = '{"msg_id": 1}', '{"in_reply_to": 1}', '{"msg_id": 5}'
+def test_node_is_not_blamed_for_an_undelivered_request(lost: str, tmp_path: Path) -> None:
+    """The node was down, or the run ended first, so its last RPC is not a stalled handler."""
     sent = [
-        Envelope(0, "n0", "n1", 20, "ask", texts[0], [30], 1),
-        Envelope(1, "n1", "n0", 40, "ask_ok", texts[1], [50], None, 1),
-        Envelope(2, "c9", "n0", 10, "cas", texts[2], [], 5, lost=lost),
+        Envelope(0, "c9", "n0", 10, "cas", '{"msg_id": 5}', [], msg_id=5, lost=lost),
+        Envelope(1, "n0", "n1", 20, "ask", '{"msg_id": 1}', [30], msg_id=1),
+        Envelope(2, "n1", "n0", 40, "ask_ok", '{"in_reply_to": 1}', [50], in_reply_to=1),
     ]
-    late = RequestTimeout(SECOND, 2, {"n0": Pipes()})
-    given = flags.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
-    metadata = Metadata(unanswered=[late], violation=Finding("invalid-json"))
-    run = Record(given, tmp_path, [], Journal(sorted(sent, key=by_time)), metadata)
-    assert not [*timeouts.unanswered_requests(run)]
+    timeout = RequestTimeout(SECOND, 0, {"n0": Pipes()})
+    metadata = Metadata(unanswered=[timeout], violation=Finding("invalid-json"))
+    run = Record(options(2), tmp_path, [], Journal(sent), metadata)
+    assert not timeouts.unanswered_requests(run)
 
 
 def test_unread_stdin_is_reported_with_the_time_of_the_last_read(tmp_path: Path) -> None:
     request = Envelope(0, "c9", "n0", 3 * SECOND, "cas", '{"msg_id": 5}', [3 * SECOND], 5)
     timeout = RequestTimeout(4 * SECOND, 0, {"n0": Pipes(unread_since=2 * SECOND)})
-    given = flags.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
     metadata = Metadata(unanswered=[timeout], interruption=Finding("interrupted"))
     (finding,) = timeouts.unanswered_requests(
-        Record(given, tmp_path, [], Journal([request]), metadata)
+        Record(options(1), tmp_path, [], Journal([request]), metadata)
     )
     assert matches(finding, "stdin-unread", chain=[{"node": "n0", "since": 2 * SECOND}])
-
-
-def by_time(message: Envelope) -> int:
-    return message.sent_at
 
 
 def test_never_ok_has_the_error_and_the_expected_reply(tmp_path: Path) -> None:
@@ -77,13 +75,13 @@ def test_node_that_does_nothing_with_a_reply_is_reported(tmp_path: Path) -> None
 
 
 def test_timeouts_make_clients_miss_the_rate(tmp_path: Path) -> None:
-    mute = "node.on('echo', lambda msg: None)"
-    run = simulate(tmp_path, mute, "-w echo --rate 20 --time-limit 0.5")
+    silent = "node.on('echo', lambda msg: None)"
+    run = simulate(tmp_path, silent, "-w echo --rate 20 --time-limit 0.5")
     assert matches(findings(run)[-1], "missed-rate", timeouts=1)
 
 
 def test_frequent_errors_are_noted(tmp_path: Path) -> None:
-    """Even if each kind of operation succeeds sometimes. Error 20 is not counted."""
+    """Every kind of operation succeeds sometimes. Error 20 does not count as a failure."""
     program = """
 @node.on("read")
 def read(msg):
@@ -99,7 +97,7 @@ node.on("cas", lambda msg: node.reply(msg, {"type": "cas_ok"}))"""
 
 
 def test_reply_to_a_nodes_own_request_is_not_misaddressed(tmp_path: Path) -> None:
-    """Its own reply is not the client's, though both have the same type and in_reply_to."""
+    """The node's reply to itself has the type and in_reply_to that the client is waiting for."""
     program = """
 @node.on("echo")
 def echo(msg):
@@ -117,11 +115,10 @@ def test_findings_are_sorted_by_severity(tmp_path: Path) -> None:
     ops += [Op(0, "ok", "read", None, 2, 2), Op(1, "fail", "read", None, 3, 3, NET_TIMEOUT)]
     checked = [warning("internal", ops[2]), reason("dependency-cycle")]
     live = [Finding("late-reply-after-pause", "note"), Finding("malformed-reply", "warning")]
-    few = keyed({"valid?": False, "ok-fraction": 0.5})
-    results = keyed({"valid?": False, "availability": few})
-    given = flags.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "1"])
+    availability = keyed({"valid?": False, "ok-fraction": 0.5})
+    results = keyed({"valid?": False, "availability": availability})
     metadata = Metadata(live_findings=live, checker_findings=checked, clients=["c1", "c2"] * 2)
-    explanation = explain(Record(given, tmp_path, ops, metadata=metadata, results=results))
+    explanation = explain(Record(options(1), tmp_path, ops, metadata=metadata, results=results))
     assert codes(explanation)[:5] == [
         "malformed-reply",
         "low-availability",
@@ -131,76 +128,75 @@ def test_findings_are_sorted_by_severity(tmp_path: Path) -> None:
     ]
 
 
-@pytest.mark.parametrize(("a_second", "severity"), [(1_000, ""), (8_000, "cause")])
-def test_a_flood_of_messages_is_the_cause_if_requests_time_out(
-    a_second: int, severity: str, tmp_path: Path
+@pytest.mark.parametrize(("per_second", "severity"), [(1_000, ""), (8_000, "cause")])
+def test_message_flood_is_a_cause_if_requests_time_out(
+    per_second: int, severity: str, tmp_path: Path
 ) -> None:
-    """Each message is another one."""
+    """All messages are distinct, so only their total rate matters."""
     sent = [Envelope(id, "n0", "n1", id, "add", f'{{"add": {id}}}') for id in range(10)]
-    net = keyed({"servers": keyed({"msgs-per-op": a_second / 10})})
+    net = keyed({"servers": keyed({"msgs-per-op": per_second / 10})})
     results = keyed({"valid?": False, "stats": keyed({"count": 20}), "net": net})
-    given = flags.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
     metadata = Metadata(unanswered=[RequestTimeout(SECOND, 2, {})], end=2 * SECOND)
     storms = [
-        *node_bugs.message_storm(Record(given, tmp_path, [], Journal(sent), metadata, results))
+        *node_bugs.message_storm(Record(options(2), tmp_path, [], Journal(sent), metadata, results))
     ]
     assert "".join(finding.severity for finding in storms) == severity
 
 
-@pytest.mark.parametrize(("a_second", "is_endless"), [(50, False), (500, True)])
+@pytest.mark.parametrize(("per_second", "is_storm"), [(50, False), (500, True)])
 def test_endlessly_repeated_message_is_a_storm(
-    a_second: int, is_endless: bool, tmp_path: Path
+    per_second: int, is_storm: bool, tmp_path: Path
 ) -> None:
-    """A timer's equal messages are fewer."""
+    """Periodic messages, such as heartbeats, stay below the threshold."""
     sent = [
         Envelope(
-            id, *nodes, id // 2 * SECOND // a_second, "add", f'{{"type": "add", "msg_id": {id}}}'
+            id, *nodes, id // 2 * SECOND // per_second, "add", f'{{"type": "add", "msg_id": {id}}}'
         )
-        for id, nodes in enumerate([("n0", "n1"), ("n1", "n0")] * 10 * a_second)
+        for id, nodes in enumerate([("n0", "n1"), ("n1", "n0")] * 10 * per_second)
     ]
-    net = keyed({"servers": keyed({"msgs-per-op": a_second * 2.0})})
+    net = keyed({"servers": keyed({"msgs-per-op": per_second * 2.0})})
     results = keyed({"stats": keyed({"count": 10}), "net": net})
-    given = flags.parse(["--bin", str(ROOT / "raft.py"), "--node-count", "2"])
-    storms = [*node_bugs.message_storm(Record(given, tmp_path, [], Journal(sent), results=results))]
-    assert bool(storms) is is_endless
+    storms = [
+        *node_bugs.message_storm(Record(options(2), tmp_path, [], Journal(sent), results=results))
+    ]
+    assert bool(storms) is is_storm
     assert not storms or matches(storms[0], "message-storm", nodes=["n0", "n1"], times=5000)
 
 
-def test_a_long_run_keeps_its_first_and_last_messages(
+def test_timeouts_in_the_gap_of_the_journal_are_not_explained(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A request of the first ones timed out when no messages were kept, so its cause is unknown."""
+    """The journal keeps only the first and last messages, so early timeouts lack evidence."""
     monkeypatch.setattr(journal, "MAX_MESSAGES_KEPT", 200)
     program = """
-began = node.now()
+started = node.now()
 
 @node.on("echo")
 def echo(msg):
     reply = {"type": "echo_ok", "echo": msg["body"]["echo"]}
-    if 1 < node.now() - began < 18:
+    if 1 < node.now() - started < 18:
         node.after(0.5, lambda: node.reply(msg, reply))"""
     run = simulate(tmp_path, program, "-w echo --rate 20 --time-limit 20 --concurrency 40")
     kept = [message.id for message in run.messages]
     assert kept == [*range(100), *range(kept[100], kept[100] + 100)] and kept[100] > 500
-    late = [call.request.id for _, call in run.unanswered]
-    assert (
-        len(late) > 20 and min(late) >= kept[100] and len(run.metadata.unanswered) > len(late) + 10
-    )
+    explainable = [call.request.id for _, call in run.unanswered]
+    assert len(explainable) > 20 and min(explainable) >= kept[100]
+    assert len(run.metadata.unanswered) > len(explainable) + 10
 
 
-def test_who_reads_a_record_while_the_test_runs_sees_what_is_new(tmp_path: Path) -> None:
-    record = Record(flags.parse(["--bin", str(ROOT / "raft.py")]), tmp_path)
+def test_cached_queries_see_new_messages(tmp_path: Path) -> None:
+    record = Record(options(2), tmp_path)
     for id in range(3):
-        asked = {"id": id, "src": "c1", "dest": "n1", "body": {"type": "read", "msg_id": id}}
-        record.journal.log("send", asked, id * SECOND)
+        request = {"id": id, "src": "c1", "dest": "n1", "body": {"type": "read", "msg_id": id}}
+        record.journal.log("send", request, id * SECOND)
         assert len(record.messages) == len(record.calls) == id + 1
 
 
 def test_cas_from_a_string_on_a_number_is_reported(tmp_path: Path) -> None:
     program = f"""{ECHO}
-def ask(**body): node.rpc("seq-kv", dict(body, key=1), print)
-node.on_init(lambda: node.after(0.1, lambda: ask(type="write", value=3)))
-node.on_init(lambda: node.after(0.2, lambda: ask(type="cas", to=4, **{{"from": "3"}})))"""
+def call(**body): node.rpc("seq-kv", dict(body, key=1), print)
+node.on_init(lambda: node.after(0.1, lambda: call(type="write", value=3)))
+node.on_init(lambda: node.after(0.2, lambda: call(type="cas", to=4, **{{"from": "3"}})))"""
     run = simulate(tmp_path, program, "-w echo --node-count 1 --time-limit 1")
     find(findings(run), "cas-type-mismatch", service="seq-kv", expected='"3"', actual="3")
 

@@ -1,0 +1,255 @@
+"""Selects the messages that explain a failure, for the trace and for the HTML report.
+
+Requests are paired with their replies, repetitions are folded, and each of the resulting exchanges
+gets a weight: its relevance to the first anomaly. When space is short, the lightest are omitted.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from bisect import bisect_left, bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Sequence, Set
+from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import Any
+
+from workbench.model import edn
+from workbench.model.journal import Envelope, mask_numbers
+from workbench.model.record import Record
+from workbench.report import witness
+
+# Matches any request but a read or a poll, and a transaction with a write or an append.
+WRITE_REQUEST = re.compile(r'"type": "(?!read|txn|poll)|\["(w|append)"')
+INTEGER = re.compile(r"(?<![A-Za-z\d.])\d+(?!\.?\d)")  # not part of a float or of a name like n0
+CRASH_SUSPECTS = 6  # if a node crashed, this many final messages are never folded
+MIN_IDENTICAL_TO_FOLD = 2
+MIN_SIMILAR_TO_FOLD = 10  # similar messages, such as heartbeats, differ only in their numbers
+TYPE_WEIGHT = 0.3  # relative to a key or value of the anomaly
+MIN_RELATIVE_WEIGHT = 0.1  # anything lighter is omitted even if there is room for it
+
+
+@dataclass
+class Exchange:
+    """A message and its reply, if it has one."""
+
+    request: Envelope  # may also be a one-way message
+    reply: Envelope | None
+    has_client: bool
+    repeats: list[Envelope] = field(default_factory=list)  # requests folded into this exchange
+    are_repeats_identical: bool = True
+    weight: float = 0
+
+    @property
+    def messages(self) -> list[Envelope]:
+        return [self.request, self.reply] if self.reply else [self.request]
+
+    def includes_any(self, ids: Set[int]) -> bool:
+        return any(message.id in ids for message in self.messages)
+
+
+class Selection:
+    """The weighted exchanges of a run, from the end of its setup until its failure is evident."""
+
+    def __init__(self, record: Record) -> None:
+        self._record = record
+        self.marked = witness.message_ids(record)
+        self.stale_reads = _stale_reads(record)
+        # The integers in the first anomaly, as strings. The values include the keys.
+        reason = witness.first_reason(record)
+        keys, values = (reason.keys, reason.values) if reason else ([], [])
+        self.keys = set(integers_in(edn.dumps(keys)))
+        self.values = set(integers_in(edn.dumps([keys, values])))
+        self.exchanges = self._fold(_exchanges(record))
+        self._weigh()
+        self._share_weight_with_requests()
+
+    def messages(self, limit: int) -> list[Envelope]:
+        """Returns the marked messages and the heaviest others, in the order of sending."""
+        weights = {
+            message.id: math.inf if message.id in self.marked else exchange.weight
+            for exchange in self.exchanges
+            for message in exchange.messages
+        }
+        ids = sorted(weights)
+        kept = heaviest([weights[id] for id in ids], limit)
+        return [self._record.journal[ids[position]] for position in sorted(kept)]
+
+    def _fold(self, exchanges: list[Exchange]) -> list[Exchange]:
+        """Folds repeated client reads, and repeated exchanges between servers, into the first.
+
+        A fold never spans a barrier: a marked exchange or a client's write. For traffic between
+        servers, only the last write is a barrier.
+        """
+        pinned = set(self.marked)
+        if self._record.metadata.abort:
+            pinned.update(message.id for message in self._record.messages[-CRASH_SUSPECTS:])
+        barriers = {each.request.id for each in exchanges if each.includes_any(pinned)}
+        writes = [
+            each.request.id for each in exchanges if each.has_client and is_write(each.request)
+        ]
+        client_barriers = sorted(barriers.union(writes))
+        server_barriers = sorted(barriers.union(writes[-1:]))
+
+        def fold_key(exchange: Exchange, is_exact: bool) -> tuple[object, ...]:
+            request = exchange.request
+            content = " ".join(f"{message.payload} {message.lost}" for message in exchange.messages)
+            ids = client_barriers if exchange.has_client else server_barriers
+            # Using both bisections gives each barrier an interval of its own.
+            interval = bisect_left(ids, request.id), bisect_right(ids, request.id)
+            if exchange.has_client:
+                return content, interval
+            content = content if is_exact else mask_numbers(content)
+            is_stale = exchange.includes_any(self.stale_reads)
+            return content, interval, request.src, request.dest, is_stale
+
+        folded = []
+        for is_exact, min_size in (True, MIN_IDENTICAL_TO_FOLD), (False, MIN_SIMILAR_TO_FOLD):
+            groups = defaultdict(list)
+            for exchange in exchanges:
+                groups[fold_key(exchange, is_exact)].append(exchange)
+            exchanges = []
+            for first, *rest in groups.values():
+                if 1 + len(rest) >= min_size:
+                    first.repeats = [exchange.request for exchange in rest]
+                    first.are_repeats_identical = is_exact
+                    folded.append(first)
+                else:
+                    exchanges += [first, *rest]
+        return sorted(folded + exchanges, key=lambda exchange: exchange.request.id)
+
+    def _weigh(self) -> None:
+        """Weighs each exchange by the clues that it shares with the anomaly.
+
+        As in tf-idf, rare clues and rare message types count for more than common ones. Reads and
+        failed writes count half, and the weight decays with the distance from the marked exchanges.
+        """
+        clues = [self._clues(exchange) for exchange in self.exchanges]
+        frequency: Counter[str] = Counter()
+        for exchange, shared in zip(self.exchanges, clues, strict=True):
+            for feature in {*shared, exchange.request.type}:
+                frequency[feature] += 1 + len(exchange.repeats)
+        # The nodes that served the contradicting operations, if there are several operations.
+        nodes = witness.nodes(self._record)
+        suspects = set(nodes) if len(nodes) > 1 else set()
+        anchors = [i for i, each in enumerate(self.exchanges) if each.includes_any(self.marked)]
+
+        for position, (exchange, shared) in enumerate(zip(self.exchanges, clues, strict=True)):
+            request, reply = exchange.request, exchange.reply
+            weight = sum(1 / frequency[clue] for clue in shared)
+            if not suspects or (not exchange.has_client and suspects & {request.src, request.dest}):
+                weight += TYPE_WEIGHT / frequency[request.type]
+            if not is_write(request) or (reply and reply.type == "error"):
+                weight /= 2
+            distance = min(abs(position - anchor) for anchor in anchors or [len(self.exchanges)])
+            exchange.weight = weight / math.sqrt(1 + distance)
+
+    def _clues(self, exchange: Exchange) -> set[str]:
+        """Returns the anomaly's keys, values and key-value pairs that occur in an exchange."""
+        numbers = integers_in(" ".join(message.payload for message in exchange.messages))
+        clues = self.values.intersection(numbers)
+        # Small values occur everywhere, but they are rare right after the anomaly's key.
+        for key, value in pairwise(numbers):
+            if key in self.keys:
+                clues.add(f"{key}:")
+                if value in self.values:
+                    clues.add(f"{key}:{value}")
+        return clues
+
+    def _share_weight_with_requests(self) -> None:
+        """Keeps a client's request together with the messages that its node exchanges meanwhile.
+
+        The request weighs as much as the heaviest of them, and each at least half of the request.
+        """
+        pending: list[Exchange] = []
+        for exchange in self.exchanges:
+            message, own_weight = exchange.request, exchange.weight
+            pending = [each for each in pending if each.messages[-1].sent_at >= message.sent_at]
+            if exchange.has_client:
+                pending.append(exchange)
+                continue
+            for operation in pending:
+                if operation.request.dest in (message.src, message.dest):
+                    exchange.weight = max(exchange.weight, operation.weight / 2)
+                    operation.weight = max(operation.weight, own_weight)
+
+
+def is_write(request: Envelope) -> bool:
+    """Whether a request may change state."""
+    return bool(WRITE_REQUEST.search(request.body))
+
+
+def integers_in(text: str) -> list[str]:
+    """Returns the integers in a JSON or EDN text."""
+    return INTEGER.findall(text)
+
+
+def heaviest(weights: Sequence[float], max_lines: int) -> set[int]:
+    """Returns the positions of the lines to keep so that they fit into `max_lines`.
+
+    Each run of omitted lines takes up one line. A line of infinite weight is always kept.
+    """
+    positions = range(len(weights))
+    if len(weights) <= max_lines:
+        return set(positions)
+    sentinels = {-1, len(weights)}
+    kept, room = set(sentinels), max_lines - 1  # initially everything is one gap
+    min_weight = MIN_RELATIVE_WEIGHT * max((weight for weight in weights if weight < 1), default=0)
+    for position in sorted(positions, key=lambda i: (weights[i], i), reverse=True):
+        # Splitting a gap costs two lines, shortening it costs one, and closing it is free.
+        cost = 2 - len(kept & {position - 1, position + 1})
+        budget = room if weights[position] > min_weight else 0
+        if weights[position] == math.inf or cost <= budget:
+            kept.add(position)
+            room -= cost
+    return kept - sentinels
+
+
+def _exchanges(record: Record) -> list[Exchange]:
+    """Pairs up the messages until the failure, except for setup messages such as init."""
+    workload_clients, end = set(record.metadata.clients), witness.end(record)
+    exchanges, reply_ids = [], set()
+    for message in record.messages:
+        clients = {name for name in (message.src, message.dest) if record.is_client(name)}
+        if message.sent_at > end or message.id in reply_ids or not clients <= workload_clients:
+            continue
+        call = record.calls.get(message.id)
+        reply = call.reply if call else None
+        if reply and reply.sent_at > end:
+            if not is_write(message):  # a pending read cannot have contributed to the failure
+                continue
+            if not record.is_client(message.src):
+                reply = None
+        if reply:
+            reply_ids.add(reply.id)
+        exchanges.append(Exchange(message, reply, has_client=bool(clients)))
+    return exchanges
+
+
+def _stale_reads(record: Record) -> set[int]:
+    """Returns the ids of the seq-kv replies that provably return a stale value."""
+    unknown = object()
+    versions: dict[str, list[Any]] = defaultdict(list)  # each key's values, oldest first
+    stale = set()
+    for message in record.messages:
+        if "seq-kv" in (message.src, message.dest) and not message.is_whole:
+            break
+        if message.dest == "seq-kv" and message.msg_id is None:  # its outcome cannot be tracked
+            body = message.content
+            versions[json.dumps(body.get("key"))] += [body.get("value", body.get("to")), unknown]
+        request = record.request_by_reply.get(message.id)
+        if message.src != "seq-kv" or not request:
+            continue
+        body = request.content
+        values = versions[json.dumps(body.get("key"))]
+        if message.type == "write_ok":
+            # seq-kv may apply a write to a past state that already has this value, as a no-op.
+            values.append(unknown if body.get("value") in values else body.get("value"))
+        elif message.type == "cas_ok" and body.get("from") != body.get("to"):
+            values.append(body.get("to"))
+        latest = values[-1] if values else unknown
+        if request.type == "read" and latest not in (unknown, message.content.get("value")):
+            stale.add(message.id)
+    return stale

@@ -1,0 +1,314 @@
+"""Formats a run as a trace: who sent what to whom, up to the failure.
+
+    ▶  0.012  c5 → n0      write key=1 value=3
+              n0 → lin-kv  write key=1 value=3  → write_ok
+
+▶ marks the operations that contradict each other. A reply shares the line of its request unless
+either side sent or received something in between. `selection` decides which messages appear.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from bisect import bisect_left, bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence, Set
+from dataclasses import replace
+from itertools import groupby
+from typing import Any, NamedTuple
+
+from workbench.clock import seconds
+from workbench.model.history import MAX_EXCERPT_CHARS, clients, node_faults, shorten
+from workbench.model.journal import Envelope, Journal
+from workbench.model.record import Record
+from workbench.report import witness
+from workbench.report.selection import Exchange, Selection, heaviest, integers_in, is_write
+from workbench.workloads import workload_of
+
+MARK = "▶"
+MAX_LINES = 30
+MESSAGE_WIDTH = 120  # characters; marked messages may be longer
+STALE_READ_NOTE = "  (stale, which seq-kv allows)"
+
+
+class Line(NamedTuple):
+    """A line of a trace: a message, or an event such as a crash. Lines sort chronologically."""
+
+    time: int  # ns
+    id: int  # the message's journal id, which breaks ties
+    names: tuple[str, ...]  # the sender and the receivers, or the node of an event
+    text: str
+    weight: float  # infinite for a marked line
+    type: str = "event"
+
+
+def build_trace(record: Record) -> list[Line]:
+    """Returns all lines of a run's trace. A message to several nodes takes a single line."""
+
+    def appearance(line: Line) -> tuple[object, ...]:
+        return seconds(line.time), line.names[0], line.text, line.weight == math.inf
+
+    end = witness.end(record)
+    faults = [
+        _event(time, node, change)
+        for time, node, change in node_faults(record.history)
+        if time <= end
+    ]
+    lines: list[Line] = []
+    for line in sorted([*_MessageLines(record), *faults, *network_events(record)]):
+        receivers = line.names[1:]
+        last = lines[-1] if lines else None
+        if last and appearance(last) == appearance(line) and set(receivers).isdisjoint(last.names):
+            weight = max(last.weight, line.weight)
+            lines[-1] = last._replace(names=last.names + receivers, weight=weight)
+        else:
+            lines.append(line)
+    return lines
+
+
+def failed_operation_trace(record: Record) -> list[Line]:
+    """Returns a trace of all messages that were sent during one failed operation.
+
+    Prefers a kind of operation that never succeeded. Picks the first operation whose trace fits
+    into MAX_LINES, or else the one with the fewest messages.
+    """
+    exempt_kinds = workload_of(record.options).may_all_fail
+    events = [op for op in clients(record.history) if op.f not in exempt_kinds]
+    ok_kinds = {op.f for op in events if op.type == "ok"}
+    failed = [op for op in events if op.type in ("fail", "info")]
+    times = [message.sent_at for message in record.messages]
+    candidates = []
+    for completion in [op for op in failed if op.f not in ok_kinds] or failed:
+        start = record.operations[completion.index].invocation.time
+        first, last = bisect_left(times, start), bisect_right(times, completion.time)
+        if first < last:
+            candidates.append(record.messages[first:last])
+    messages = min(candidates, key=lambda candidate: max(len(candidate), MAX_LINES), default=[])
+    return build_trace(replace(record, journal=Journal(messages)))
+
+
+def format_trace(lines: Sequence[Line]) -> list[str]:
+    """Lays out a trace in columns. Beyond MAX_LINES, the least relevant lines are omitted."""
+    kept = heaviest([line.weight for line in lines], MAX_LINES)
+    width = max((len(_route(lines[position])) for position in kept), default=0)
+    rows, last_time = [], ""
+    for is_kept, positions in groupby(range(len(lines)), lambda position: position in kept):
+        group = [lines[position] for position in positions]
+        if not is_kept:
+            types = Counter(line.type for line in group).most_common(3)
+            rows.append(f"        ... {len(group)} omitted: {', '.join(name for name, _ in types)}")
+            continue
+        for line in group:
+            mark, time = MARK if line.weight == math.inf else " ", seconds(line.time)
+            label = time if time != last_time or mark == MARK else ""
+            rows.append(f"{mark}{label:>7}  {_route(line):{width}}  {line.text}")
+            last_time = time
+    return rows
+
+
+def _route(line: Line) -> str:
+    sender, *receivers = line.names
+    return f"{sender} → {' '.join(receivers)}" if receivers else sender
+
+
+# Messages
+
+
+class _MessageLines:
+    """Yields a line for each selected message, or for a request together with its reply."""
+
+    def __init__(self, record: Record) -> None:
+        self._selection = Selection(record)
+        self._marked_replies = [
+            message
+            for message in record.messages
+            if message.id in self._selection.marked and record.is_client(message.dest)
+        ]
+        self._last_arrival: Counter[tuple[str, str]] = Counter()  # by sender and receiver
+        # For each participant, the (time, id) of every message that it sent or received.
+        self._activity: dict[str, list[tuple[int, int]]] = defaultdict(list)
+        for exchange in self._selection.exchanges:
+            for message in exchange.messages:
+                self._activity[message.src].append((message.sent_at, message.id))
+                self._activity[message.dest] += [(time, message.id) for time in message.received_at]
+        for events in self._activity.values():
+            events.sort()
+
+    def __iter__(self) -> Iterator[Line]:
+        for exchange in self._selection.exchanges:
+            request, reply, weight = exchange.request, exchange.reply, exchange.weight
+            repeats = repeats_note(exchange)
+            is_routine = repeats and not exchange.has_client
+            if reply and (is_routine or self._is_uninterrupted(request, reply)):
+                weight = math.inf if reply.id in self._selection.marked else weight
+                yield self._line(request, f"  → {self._text(reply)}{repeats}", weight)
+            else:
+                yield self._line(request, self._delivery_note(request) + repeats, weight)
+                if reply:
+                    yield self._line(reply, self._delivery_note(reply), weight / 2)
+
+    def _line(self, message: Envelope, suffix: str, weight: float) -> Line:
+        weight = math.inf if message.id in self._selection.marked else weight
+        names, text = (message.src, message.dest), self._text(message) + suffix
+        return Line(message.sent_at, message.id, names, text, weight, message.type)
+
+    def _text(self, message: Envelope) -> str:
+        width = MAX_EXCERPT_CHARS if message.id in self._selection.marked else MESSAGE_WIDTH
+        text = format_message(message, width, self._selection.values)
+        return text + STALE_READ_NOTE if message.id in self._selection.stale_reads else text
+
+    def _delivery_note(self, message: Envelope) -> str:
+        """Notes a lost message, or an arrival time that the order of the lines does not imply."""
+        link = message.src, message.dest
+        previous_arrival = self._last_arrival[link]
+        self._last_arrival[link] = max([previous_arrival, *message.received_at])
+        if message.lost:
+            return f"  ✗ dropped ({'receiver down' if message.lost == 'down' else message.lost})"
+        if not message.received_at:
+            return "  ✗ still in flight"
+        time = message.received_at[0]
+        if time >= previous_arrival and not self._was_busy(message.dest, message, time, message):
+            return ""
+        is_same_ms = seconds(time) == seconds(message.sent_at)
+        note = "arrives within 1 ms" if is_same_ms else f"arrives at {seconds(time)}"
+        for reply in reversed(self._marked_replies):
+            if reply.src == message.dest and message.sent_at <= reply.sent_at < time:
+                return f"  ({note}, after {reply.src} replied to {reply.dest})"
+        return f"  ({note})"
+
+    def _is_uninterrupted(self, request: Envelope, reply: Envelope) -> bool:
+        """Whether neither side sent or received anything between a request and its reply."""
+        return bool(
+            request.received_at
+            and reply.received_at
+            and not self._was_busy(request.src, request, reply.received_at[0], reply)
+            and not self._was_busy(request.dest, request, reply.sent_at, reply)
+        )
+
+    def _was_busy(self, name: str, since: Envelope, time: int, until: Envelope) -> bool:
+        """Whether `name` handled a message newer than `since` before handling `until` at `time`."""
+        events = self._activity[name]
+        first = bisect_left(events, (since.sent_at, since.id))
+        last = bisect_left(events, (time, until.id))
+        return any(id > since.id for _, id in events[first:last])
+
+
+def repeats_note(exchange: Exchange) -> str:
+    """Describes the repetitions that were folded into an exchange, or returns ""."""
+    if not exchange.repeats:
+        return ""
+    count = f"{len(exchange.repeats)} {'more' if exchange.are_repeats_identical else 'similar'}"
+    receivers = sorted({message.dest for message in [exchange.request, *exchange.repeats]})
+    to = f", sent to {' '.join(receivers)}" if len(receivers) > 1 else ""
+    return f"  (and {count} until {seconds(exchange.repeats[-1].sent_at)}{to})"
+
+
+def format_message(message: Envelope, width: int, values: Set[str] = frozenset()) -> str:
+    """Formats a message in at most `width` characters: write key=1 value=3.
+
+    If it is too long, lists keep only the items that contain one of `values`. If it is still too
+    long, lists of objects, such as log entries, are reduced to their length.
+    """
+    body = message.content
+    if not body:  # the journal has only an excerpt
+        return shorten(f"{message.type} {message.body}", width)
+    name = message.type if "type" in body else "(no type)"
+    fields = {key: body[key] for key in body if key not in ("type", "msg_id", "in_reply_to")}
+
+    def join(texts: dict[str, str]) -> str:
+        # The field's name is redundant in `echo echo="hi"`, and in errors.
+        parts = (
+            text if name.startswith((key, "error")) else f"{key}={text}"
+            for key, text in texts.items()
+        )
+        return " ".join([name, *parts])
+
+    texts = {key: _compact_json(value) for key, value in fields.items()}
+    if len(join(texts)) > width:
+        texts = {key: _elided_json(value, values) for key, value in fields.items()}
+    if len(join(texts)) > width:
+        for key, value in fields.items():
+            if isinstance(value, list) and set(map(type, value)) == {dict}:
+                texts[key] = "[1 object]" if len(value) == 1 else f"[{len(value)} objects]"
+    return shorten(join(texts), width)
+
+
+def _compact_json(value: Any) -> str:
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+
+
+def _elided_json(value: Any, values: Set[str]) -> str:
+    """Like `_compact_json`, but replaces list items that contain none of `values` with "…"."""
+    if isinstance(value, dict):
+        # If the object is indexed by the workload's keys, as in kafka, drop the irrelevant ones.
+        keys = [key for key in value if key in values] or value
+        entries = (f"{_compact_json(key)}:{_elided_json(value[key], values)}" for key in keys)
+        return f"{{{','.join(entries)}}}"
+    if not isinstance(value, list):
+        return _compact_json(value)
+    parts: list[str] = []
+    for is_unrelated, items in groupby(value, lambda x: values.isdisjoint(integers_in(str(x)))):
+        parts += ["…"] if is_unrelated else map(_compact_json, items)
+    return f"[{','.join(parts)}]"
+
+
+# Events
+
+
+def _event(time: int, node: str, text: str) -> Line:
+    """Returns a line that sorts before the messages sent at the same time."""
+    return Line(time, -1, (node,), f"--- {text}", weight=1)
+
+
+def network_events(record: Record) -> list[Line]:
+    """Returns lines for duplicated writes, the ends of faults, and a value that never arrived."""
+    end = witness.end(record)
+    lines = [*_duplicated_writes(record), *_fault_ends(record)]
+    return [*(line for line in lines if line.time <= end), *_missing_value(record)]
+
+
+def _duplicated_writes(record: Record) -> Iterator[Line]:
+    """Yields a line for each repeated delivery of a client's write that a node forwarded."""
+    kinds = {op.f for op in record.history}
+    for message in record.between_servers:
+        for time in message.received_at[1:]:
+            if message.type in kinds and is_write(message):
+                text = format_message(message, MESSAGE_WIDTH)
+                yield _event(time, message.dest, f"received a duplicate from {message.src}: {text}")
+
+
+def _fault_ends(record: Record) -> Iterator[Line]:
+    """Yields a line when a kind of fault stops after it has dropped its last message."""
+    last_drop = {message.lost: message.sent_at for message in record.messages}  # by fault
+    for op in record.history:
+        fault = op.f.removeprefix("stop-")
+        if last_drop.get(fault, math.inf) <= op.time:
+            yield _event(op.time, "", f"{fault} ends")._replace(id=len(record.messages))
+            del last_drop[fault]
+
+
+def _missing_value(record: Record) -> Iterator[Line]:
+    """Yields a line if a read misses a written value that no message carried to its node.
+
+    The write and the read are the first and the last operation of the witness.
+    """
+    pairs, nodes = witness.operations(record), witness.nodes(record)
+    if len(pairs) < 2 or nodes[0] == nodes[-1] or not record.is_whole:
+        return
+    write, (result, read), reader = pairs[0].invocation, pairs[-1], nodes[-1]
+    missing = set(integers_in(str(write.value))) - set(integers_in(str(result.value)))
+    if len(missing) != 1 or all(pair.completion.time > read.time for pair in pairs):
+        return
+    (value,) = missing
+    received = [
+        message.payload
+        for message in record.between_servers
+        if message.dest == reader
+        and any(write.time <= time <= read.time for time in message.received_at)
+    ]
+    if not re.search(rf"(?<!\d){value}(?!\d)", "\n".join(received)):
+        what = f"no message containing {value}" if received else "no messages"
+        text = f"received {what} from other nodes since {seconds(write.time)}"
+        yield _event(read.time, reader, text)
