@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 
 from node import Body, Message, Node, RPCError
 from tools.world import InProcessNode, World
-from workbench.run.virtual_node import Ended
+from workbench.run.virtual_node import Exited
 
 ROOT = Path(__file__).resolve().parents[1]
 INIT = {"type": "init", "node_id": "n1", "node_ids": ["n1"]}
@@ -252,7 +252,7 @@ def test_messages_are_sent_at_the_end_of_the_turn_after_the_drained_handlers() -
 def test_if_a_drained_handler_fails_the_node_exits_without_sending(error: Exception) -> None:
     world, node = make_world()
     node.on_drained(fail(error))
-    with pytest.raises(Ended):
+    with pytest.raises(Exited):
         world.request("n1", {"type": "x"})
     assert not world.inbox
 
@@ -262,9 +262,9 @@ def test_a_base_exception_in_a_handler_or_timer_exits_the_node(error: BaseExcept
     world, node = make_world()
     node.on("fail", fail(error))
     node.after(1.0, fail(error))
-    with pytest.raises(Ended):
+    with pytest.raises(Exited):
         world.request("n1", {"type": "fail"})
-    with pytest.raises(Ended):
+    with pytest.raises(Exited):
         world.advance(2.0)
 
 

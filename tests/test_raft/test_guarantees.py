@@ -15,7 +15,7 @@ import raft
 from node import Body, Message, encode
 from raft import Map
 from tools.cluster import READ, WRITE_OK, Cluster, write
-from workbench.run.virtual_node import Ended
+from workbench.run.virtual_node import Exited
 
 
 def txn(*micro_ops: list[Any]) -> Body:
@@ -268,7 +268,7 @@ def test_damage_is_detected_by_a_single_node(
         before = files_in(folder)
         try:
             cluster = Cluster(1, folder)
-        except Ended as error:
+        except Exited as error:
             detections += 1
             assert "n0.db is damaged: " in str(error) and files_in(folder) == before
         else:
@@ -289,7 +289,7 @@ def test_damage_is_detected_in_every_table(
     assert storage and storage.db
     with storage.db:
         storage.db.execute(f"UPDATE {table} SET json = CAST(replace(json, '1', '2') AS BLOB)")
-    with pytest.raises(Ended, match=f"of the table {table} is missing or has a wrong checksum"):
+    with pytest.raises(Exited, match=f"of the table {table} is missing or has a wrong checksum"):
         cluster.start("n0")
 
 
@@ -299,7 +299,7 @@ def test_damage_is_detected_in_the_schema(tmp_path: Path) -> None:
     path = tmp_path / "n0.db"
     column = b"chunk (id INTEGER PRIMAR"
     path.write_bytes(path.read_bytes().replace(column + b"Y", column + b"X"))
-    with pytest.raises(Ended, match="is damaged"):
+    with pytest.raises(Exited, match="is damaged"):
         Cluster(1, tmp_path)
 
 
@@ -316,7 +316,7 @@ def test_damage_is_detected_in_files_from_another_node(tmp_path: Path) -> None:
 def test_damage_is_detected_if_one_file_is_deleted(suffix: str, tmp_path: Path) -> None:
     folder = filled(1, tmp_path)
     (folder / f"n0.{suffix}").unlink()
-    with pytest.raises(Ended, match="is damaged"):
+    with pytest.raises(Exited, match="is damaged"):
         Cluster(1, folder)
 
 

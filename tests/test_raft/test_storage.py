@@ -20,7 +20,7 @@ import raft
 from node import Body
 from raft import Entry
 from tools.cluster import READ, Cluster, Single, chunks, request, write
-from workbench.run.virtual_node import Ended, Killed
+from workbench.run.virtual_node import Exited, Killed
 
 NODE_IDS = ["n0", "n1", "n2"]
 
@@ -216,7 +216,7 @@ def test_if_the_disk_is_full_the_node_exits_and_acknowledges_nothing(
     hear(node, "n0", append(1, (0, 0), 1, 2))
     before, is_full = node.state(), True
     node.inbox.clear()
-    with pytest.raises(Ended, match=r"data/n1.db cannot be used: database or disk is full\. "):
+    with pytest.raises(Exited, match=r"data/n1.db cannot be used: database or disk is full\. "):
         hear(node, "n0", append(1, (2, 1), 3))
     assert not node.inbox
     assert node.restarted().state() == before

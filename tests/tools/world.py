@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import json
 import random
-import runpy
 import time
 import warnings
 from collections import deque
@@ -25,10 +24,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import node as node_module
 from node import Body, Message
-from workbench.run.program import THREAD_STAND_INS, StandIns
-from workbench.run.services import Services, reply_of
+from workbench.run.program import THREAD_PATCHES, Program
+from workbench.run.services import Services
 from workbench.run.virtual_node import VirtualNode
 
 MAX_TURNS = 100_000  # across all nodes while the clock stands still; more means a livelock
@@ -101,7 +99,7 @@ class World:
         if message["body"]["type"] == "init_ok":
             self.ready.append(node.node_id)
             return
-        is_server = message["dest"] in self.nodes or message["dest"] in self.services
+        is_server = message["dest"] in self.nodes or message["dest"] in self.services.by_name
         (self.mail if is_server else self.inbox).append(message)
 
     def count_turn(self, node: InProcessNode, *work: object) -> None:
@@ -131,12 +129,13 @@ class World:
                 super().__init__(world, incarnation)
                 instances.append(self)
 
-        with StandIns([str(program), *args], (node_module, "Node", ProgramNode), *THREAD_STAND_INS):
-            names = runpy.run_path(str(program), run_name="__main__")
+        instance = Program([str(program), *args], ProgramNode, *THREAD_PATCHES)
+        with instance:
+            names = instance.load(constants={})
         if names.get("time") is time:
             hint = "use node.now(), which follows the virtual clock"
             warnings.warn(f"{program} imports `time`; {hint}", stacklevel=2)
-        running = [node for node in instances if node.has_main]
+        running = [node for node in instances if node.has_called_main]
         if not running:
             raise ValueError(f"{program} must create a node.Node and call its main()")
         self.nodes[node_id] = running[0]
@@ -201,9 +200,9 @@ class World:
         dest = message["dest"]
         if self.lost(message):
             return
-        if dest not in self.services:
+        if dest not in self.services.by_name:
             self.nodes[dest].receive(message)
-        elif reply := reply_of(dest, self.services[dest], message):
+        elif reply := self.services.handle(message):
             self.mail.append(reply)
 
     def advance(self, seconds: float, delivering: bool = True) -> None:

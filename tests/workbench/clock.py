@@ -1,13 +1,11 @@
-"""The clock of a run, which is its event loop; its tasks, random generators and signals.
+"""Time, tasks, randomness and signals for a run.
 
-A run reads the time and waits by the functions here, and starts tasks by `Tasks`. So it runs in
-real time or, in a simulation, in virtual time. Times are in seconds; a history has nanoseconds.
+A run gets its time from its event loop, so the same code runs in real time or, in a simulation, in
+virtual time. Times are in seconds since the loop started, unless they are marked as ns.
 """
 
 # mypy: disable-error-code=override
-# VirtualTime's methods take the arguments that a run gives them, not all of asyncio's.
-
-from __future__ import annotations
+# VirtualTime implements only the part of asyncio's interface that a run uses.
 
 import asyncio
 import random
@@ -25,8 +23,9 @@ from typing import Any
 
 SECOND = 1_000_000_000  # ns
 MILLISECOND = SECOND // 1000  # ns
-ALARM_SECONDS = 0.25  # real time between two alarms of the watchdog
-REAL_TIME = time.perf_counter  # before a simulation replaces it
+ALARM_SECONDS = 0.25  # real time between the watchdog's checks
+REAL_TIME = time.perf_counter  # saved because a simulation patches the time module
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class Stop(BaseException):
@@ -34,15 +33,29 @@ class Stop(BaseException):
 
 
 class Interrupted(Stop, KeyboardInterrupt):
-    """The user has stopped the command; the text is the signal's name."""
+    """The user stopped the command. The message names the cause, such as SIGINT."""
 
 
 class Deadlock(Stop):
-    """All tasks of a simulation are waiting for each other."""
+    """Every task of a simulation is blocked, and no timer is pending."""
 
 
 class Overdue(Stop):
-    """A simulated node's turn has lasted too long."""
+    """A simulated node's turn exceeded its limit in real time."""
+
+
+def now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def now_ns() -> int:
+    return int(now() * SECOND)
+
+
+async def until(deadline: float) -> None:
+    """Sleeps until `deadline`. Does not yield to the event loop if it has already passed."""
+    if (delay := deadline - now()) > 0:
+        await asyncio.sleep(delay)
 
 
 def seconds(ns: float) -> str:
@@ -51,7 +64,7 @@ def seconds(ns: float) -> str:
 
 
 def milliseconds(ns: float) -> str:
-    """Formats a time in ms with about three digits."""
+    """Formats a duration in ms, with about three significant digits."""
     number = ns / MILLISECOND
     if number >= 100:
         return f"{number:,.0f}"
@@ -59,78 +72,89 @@ def milliseconds(ns: float) -> str:
 
 
 def seeded_rng(seed: int, name: str) -> random.Random:
-    """Returns a random generator for one part of a run, independent of the other parts'."""
+    """Returns an independent random generator for one component of a run.
+
+    `name` is part of the seed, so changing it changes every seeded history.
+    """
     return random.Random(f"{seed} {name}")
 
 
-def hashed_random(*names: object) -> float:
-    """Returns a random number from 0 to 1, always the same one for the same names.
-
-    This keeps the draws for one message independent of all other messages.
-    """
-    digest = blake2b(repr(names).encode(), digest_size=8).digest()
+def hashed_random(*keys: object) -> float:
+    """Returns a pseudorandom number from 0 to 1 that depends only on `keys`."""
+    digest = blake2b(repr(keys).encode(), digest_size=8).digest()
     return int.from_bytes(digest, "big") / 2**64
 
 
-def now() -> float:
-    """Returns the time on the run's clock, in seconds."""
-    return asyncio.get_running_loop().time()
-
-
-async def until(moment: float) -> None:
-    """Waits until the clock shows this time."""
-    if (wait := moment - now()) > 0:
-        await asyncio.sleep(wait)
-
-
 class Tasks:
-    """The tasks of a run. The first that fails ends the run, and the others are cancelled."""
+    """A task group. The first exception in any task or loop callback cancels all tasks."""
 
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
-        self.failed: asyncio.Future[None] = loop.create_future()
-        self.running: dict[asyncio.Task[Any], None] = {}  # in order, so that a run can be repeated
-        loop.set_exception_handler(self._handle)
+        self._failed: asyncio.Future[None] = loop.create_future()
+        self._running: dict[asyncio.Task[Any], None] = {}  # an ordered set, for determinism
+        loop.set_exception_handler(self._on_callback_error)
 
     def start(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(coroutine)
-        self.running[task] = None
+        self._running[task] = None
         task.add_done_callback(self._on_done)
         return task
 
     async def run_all(self, coroutines: Iterable[Coroutine[Any, Any, Any]]) -> None:
-        """Runs coroutines side by side, and waits for all."""
+        """Runs coroutines concurrently, and waits for all of them."""
         await asyncio.gather(*[self.start(coroutine) for coroutine in coroutines])
 
     def fail(self, error: BaseException) -> None:
-        """Ends the run with this error, unless it has ended already."""
-        if not self.failed.done():
-            self.failed.set_exception(error)
+        """Makes `run` raise this error, unless it is already stopping."""
+        if not self._failed.done():
+            self._failed.set_exception(error)
 
     async def run(self, main: Coroutine[Any, Any, None]) -> None:
-        """Runs `main` and all tasks that it starts, until `main` ends or a task fails."""
+        """Runs until `main` returns or any task fails, and then cancels the remaining tasks."""
         try:
-            await asyncio.wait([self.start(main), self.failed], return_when="FIRST_COMPLETED")
-            if self.failed.done():
-                self.failed.result()
+            await asyncio.wait([self.start(main), self._failed], return_when="FIRST_COMPLETED")
+            if self._failed.done():
+                self._failed.result()
         finally:
-            self.failed.cancel()
-            for task in self.running:
+            self._failed.cancel()
+            for task in self._running:
                 task.cancel()
-            await asyncio.gather(*self.running, return_exceptions=True)
+            await asyncio.gather(*self._running, return_exceptions=True)
 
     def _on_done(self, task: asyncio.Task[Any]) -> None:
-        del self.running[task]
+        del self._running[task]
         if not task.cancelled() and (error := task.exception()):
             self.fail(error)
 
-    def _handle(self, loop: object, context: dict[str, Any]) -> None:
-        """Handles the error of a callback."""
+    def _on_callback_error(self, loop: object, context: dict[str, Any]) -> None:
         self.fail(context.get("exception") or RuntimeError(context["message"]))
 
 
+# Event loops
+
+
+def run(main: Coroutine[Any, Any, None], virtual: bool) -> None:
+    """Runs a coroutine to completion on a new event loop, in real or virtual time."""
+    loop = VirtualTime() if virtual else RealTime()  # type: ignore[abstract]
+    try:
+        loop.run_until_complete(main)
+    finally:
+        loop.close()
+
+
+class RealTime(asyncio.SelectorEventLoop):
+    """An ordinary event loop whose clock starts at 0."""
+
+    def __init__(self) -> None:
+        self._origin = time.monotonic()
+        super().__init__(selectors.SelectSelector())  # the others round timeouts to milliseconds
+
+    def time(self) -> float:
+        return time.monotonic() - self._origin
+
+
 class Timer(partial[object]):
-    """A scheduled call. Replaces asyncio.Handle, which would be the slowest part of the loop."""
+    """A scheduled call that can be cancelled. Unlike asyncio.Handle, it can be run directly."""
 
     is_cancelled = False
 
@@ -139,41 +163,40 @@ class Timer(partial[object]):
 
 
 class VirtualTime(asyncio.AbstractEventLoop):
-    """A loop that never waits: its clock jumps to the next call.
+    """An event loop that never waits: its clock jumps to the next scheduled call.
 
-    Calls that are due at the same time run in the order in which they were made. So the same seed
-    gives the same run, in any version of Python.
+    Calls that are due at the same time run in the order in which they were scheduled, so a seed
+    produces the same run on every version of Python. Context variables are not supported.
     """
 
     def __init__(self) -> None:
-        self.now = 0.0
-        self._calls: list[tuple[float, int, Timer]] = []  # a heap
-        self._numbers = count()
+        self._now = 0.0
+        self._calls: list[tuple[float, int, Timer]] = []  # a heap by due time
+        self._tie_breakers = count()
 
     def time(self) -> float:
-        return self.now
+        return self._now
 
     def call_at(self, when: float, callback: Any, *args: Any, context: object = None) -> Any:
-        """Schedules a call. All calls share one context, as a run has no context variables."""
         call = Timer(callback, *args)
-        heappush(self._calls, (max(when, self.now), next(self._numbers), call))
+        heappush(self._calls, (max(when, self._now), next(self._tie_breakers), call))
         return call
 
     def call_soon(self, callback: Any, *args: Any, context: object = None) -> Any:
-        return self.call_at(self.now, callback, *args)
+        return self.call_at(self._now, callback, *args)
 
     def call_later(self, delay: float, callback: Any, *args: Any, context: object = None) -> Any:
-        return self.call_at(self.now + delay, callback, *args)
+        return self.call_at(self._now + delay, callback, *args)
 
     def run_until_complete(self, main: Any) -> Any:
-        """Runs a coroutine. It fails if all tasks wait for each other."""
+        # Despite the underscore, asyncio exports this function for third-party event loops.
         asyncio._set_running_loop(self)
         try:
             task = self.create_task(main)
             while not task.done():
                 if not self._calls:
                     self.call_exception_handler({"exception": Deadlock()})  # cancels the tasks
-                self.now, _, call = heappop(self._calls)
+                self._now, _, call = heappop(self._calls)
                 if not call.is_cancelled:
                     try:
                         call()
@@ -203,7 +226,7 @@ class VirtualTime(asyncio.AbstractEventLoop):
     def add_signal_handler(self, number: int, callback: Any, *args: Any) -> None:
         def handle(*_: object) -> None:
             self.call_soon(callback, *args)
-            watchdog.hurry()  # a node's turn may be running, perhaps without end
+            watchdog.hurry()  # the callback cannot run while a node is stuck in an endless loop
 
         signal.signal(number, handle)
 
@@ -211,19 +234,11 @@ class VirtualTime(asyncio.AbstractEventLoop):
         self._calls.clear()
 
 
-class RealTime(asyncio.SelectorEventLoop):
-    """A loop whose clock begins at 0."""
-
-    def __init__(self) -> None:
-        self._origin = time.monotonic()
-        super().__init__(selectors.SelectSelector())  # other selectors round waits to milliseconds
-
-    def time(self) -> float:
-        return time.monotonic() - self._origin
+# Signals
 
 
 def core_wait() -> float:
-    """Returns how many seconds this process has waited for a core, as far as Linux tells it."""
+    """Returns the total seconds that this process has waited for a CPU, or 0 outside Linux."""
     try:
         return int(Path("/proc/self/schedstat").read_text().split()[1]) / SECOND
     except OSError:
@@ -231,44 +246,44 @@ def core_wait() -> float:
 
 
 class Watchdog:
-    """Raises Overdue in a simulated node's turn that does not end. Works inside `interruptible`.
+    """Raises Overdue from a SIGALRM handler when a simulated node's turn takes too long.
 
-    The wait for a core is not the node's fault, so it does not count. Neither does the time until
-    the first alarm: this process may have been stopped meanwhile, as with Ctrl-Z.
+    It works only inside `interruptible`. Time spent waiting for a CPU does not count. Neither does
+    the time before the first alarm, during which Ctrl-Z may have suspended the process.
     """
 
     def __init__(self) -> None:
-        self._seconds = 0.0
+        self.is_suspended = False  # true at a debugger's prompt
+        self._limit = 0.0
         self._first_alarm_at: float | None = None
 
     def start(self, seconds: float) -> None:
-        self._seconds, self._first_alarm_at = seconds, None
+        self._limit, self._first_alarm_at = seconds, None
         signal.setitimer(signal.ITIMER_REAL, ALARM_SECONDS, ALARM_SECONDS)
 
     def stop(self) -> None:
         signal.setitimer(signal.ITIMER_REAL, 0)
 
     def hurry(self) -> None:
-        """Leaves the turn that is being watched only a moment."""
+        """Shortens the limit of the current turn, if any, to a fraction of a second."""
         if any(signal.getitimer(signal.ITIMER_REAL)):
             self.start(ALARM_SECONDS)
 
     def on_alarm(self, number: int, frame: object) -> None:
-        moment = REAL_TIME() - core_wait()
-        if self._first_alarm_at is None:
-            self._first_alarm_at = moment
-        elif moment - self._first_alarm_at >= self._seconds:
-            self._first_alarm_at = None  # the node may catch the exception, and go on
+        time = REAL_TIME() - core_wait()
+        if self._first_alarm_at is None or self.is_suspended:
+            self._first_alarm_at = time
+        elif time - self._first_alarm_at >= self._limit:
+            self._first_alarm_at = None  # the node may catch the exception and continue
             raise Overdue
 
 
-watchdog = Watchdog()  # a process has only one timer for alarms
-STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+watchdog = Watchdog()  # a singleton, because a process has only one real-time interval timer
 
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Lets Ctrl-C, kill and a closed terminal raise Interrupted in the block."""
+    """Within the block, makes the STOP_SIGNALS raise Interrupted, and enables the watchdog."""
 
     def interrupt(number: int, frame: object) -> None:
         raise Interrupted(signal.Signals(number).name)
@@ -280,13 +295,3 @@ def interruptible() -> Iterator[None]:
     finally:
         for number, handler in old_handlers.items():
             signal.signal(number, handler)
-
-
-def run(main: Coroutine[Any, Any, None], virtual: bool) -> None:
-    """Runs a coroutine to its end, in real or in virtual time."""
-    # A run needs none of the other abstract methods.
-    loop = VirtualTime() if virtual else RealTime()  # type: ignore[abstract]
-    try:
-        loop.run_until_complete(main)
-    finally:
-        loop.close()

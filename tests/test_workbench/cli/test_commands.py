@@ -34,7 +34,7 @@ from workbench.model.record import Record
 from workbench.report import html
 from workbench.report.console import GREEN, Console, Progress
 from workbench.report.summary import summary
-from workbench.run.runner import Runner
+from workbench.run.runner import execute
 from workbench.store import write_run
 from workbench.store.history import read_history
 from workbench.store.roles import State
@@ -258,7 +258,7 @@ def test_an_interrupted_run_is_never_valid(
 ) -> None:
     (folder / "node-logs").mkdir()
     run = Record(flags.parse([*SHORT[1:], *args]), folder)
-    Runner(run).run()
+    execute(run)
     assert check_run(run).valid is complete
     run.metadata.interruption = Finding("interrupted")
     assert check_run(run).valid is interrupted

@@ -146,7 +146,7 @@ def test_a_node_that_waits_for_its_init_is_not_paused(
         """Pauses a node at the moment when it starts, and when it has started."""
         cluster = nemesis.cluster
         await cluster.kill("n0")
-        start = asyncio.ensure_future(cluster.restart("n0"))
+        start = asyncio.ensure_future(cluster.start_node("n0"))
         await asyncio.sleep(0)
         paused.append(cluster.pause("n0"))
         await start

@@ -4,21 +4,28 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from pathlib import Path
 
 import pytest
 
 from workbench import clock
+from workbench.model.options import Options
 from workbench.model.protocol import Message
-from workbench.run.network import MAX_DUPLICATE_DELAY_SECONDS, Network, draw_latency
+from workbench.run.network import MAX_DUPLICATE_DELAY_SECONDS, Network, latency_quantile
 
 Arrivals = list[tuple[float, str]]
 
 
-def network(latency: float = 100, is_independent: bool = False) -> Network:
-    """Makes a network of n0, n1, n2, the service lin-kv and the client c0."""
-    net = Network(lambda _: latency / 1000, 1, lambda *_: None, is_independent)
-    net.services.add("lin-kv")
-    return net
+def network(latency: float = 100, independent_delivery: bool = False) -> Network:
+    options = Options(
+        bin=Path(),
+        node_count=3,
+        concurrency=1,
+        seed=1,
+        latency=latency,
+        independent_delivery=independent_delivery,
+    )
+    return Network(options, lambda *_: None)
 
 
 def arrivals(net: Network, *events: tuple[float, str]) -> Arrivals:
@@ -34,9 +41,9 @@ def arrivals(net: Network, *events: tuple[float, str]) -> Arrivals:
 
     def happen(event: str) -> None:
         if event == "cut":
-            net.cuts["partition"] = {"n0": {"n1", "n2"}}
+            net.grudges["partition"] = {"n0": {"n1", "n2"}}
         elif event == "heal":
-            net.cuts.clear()
+            net.grudges.clear()
         else:
             src, dest, text = event.split(" ", 2)
             net.send({"src": src, "dest": dest, "body": {"text": text}})
@@ -44,8 +51,8 @@ def arrivals(net: Network, *events: tuple[float, str]) -> Arrivals:
     async def main() -> None:
         net.clients["c0"] = receive
         for server in ("n0", "n1", "n2", "lin-kv"):
-            net.expect(server)
-            net.start(server, receive)
+            net.add_server(server)
+            net.connect(server, receive)
         for moment, event in events:
             asyncio.get_running_loop().call_at(moment / 1000, partial(happen, event))
         await asyncio.sleep(events[-1][0] / 1000 + MAX_DUPLICATE_DELAY_SECONDS + 10)
@@ -114,7 +121,7 @@ def test_a_partition_cuts_one_direction_and_no_client_or_service() -> None:
 
 def test_with_independent_delivery_nothing_is_held_up_and_partitions_count_at_arrival() -> None:
     arrived = arrivals(
-        network(is_independent=True),
+        network(independent_delivery=True),
         (0, "n1 n0 peer"),
         (10, "c0 n0 request"),
         (150, "n1 n0 due in it"),
@@ -127,7 +134,7 @@ def test_with_independent_delivery_nothing_is_held_up_and_partitions_count_at_ar
 
 def test_loss_and_duplicates_strike_only_messages_between_nodes() -> None:
     net = network(1)
-    net.chances = {"loss": 0.1, "duplicate": 0.2}
+    net.probabilities = {"loss": 0.1, "duplicate": 0.2}
     safe = ["c0 n0", "n0 c0", "n0 lin-kv", "lin-kv n0"]
     sent = [f"{link} {link} {n}" for link in ("n1 n0", *safe) for n in range(1000)]
     texts = [text for _, text in arrivals(net, *[(0, event) for event in sent])]
@@ -143,8 +150,8 @@ def test_loss_and_duplicates_strike_only_messages_between_nodes() -> None:
     ("dist", "most"), [("constant", 100), ("uniform", 200), ("exponential", 0)]
 )
 def test_latencies_have_their_mean_and_are_whole_milliseconds(dist: str, most: int) -> None:
-    drawn = [draw_latency(100, dist, part / 10_000) * 1000 for part in range(10_000)]
+    drawn = [latency_quantile(100, dist, part / 10_000) * 1000 for part in range(10_000)]
     assert abs(sum(drawn) / len(drawn) - 100) < 3
     assert all(abs(ms - round(ms)) < 1e-9 for ms in drawn) and min(drawn) >= 0
     assert max(drawn) <= most if most else max(drawn) > 400
-    assert draw_latency(0, dist, 0.9) == 0
+    assert latency_quantile(0, dist, 0.9) == 0

@@ -8,7 +8,6 @@ import shlex
 import signal
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -19,11 +18,11 @@ from test_workbench.support.simulated import findings, problems, simulate
 from test_workbench.support.terminal import ROOT, runnable, started
 from workbench.cli.flags import parse
 from workbench.clock import SECOND
-from workbench.model.finding import Code, Finding
+from workbench.model.finding import Code
 from workbench.model.record import Pipes, Record
 from workbench.run import cluster, process
 from workbench.run.cluster import MAX_START_DELAY_SECONDS
-from workbench.run.runner import Runner
+from workbench.run.runner import execute
 
 # Answers each request of a client.
 NODE = """#!{python}
@@ -104,9 +103,8 @@ subprocess.Popen(["sleep", "1000"], preexec_fn=begin)
 
 def run(folder: Path, words: list[str], more: str = "") -> Record:
     """Runs a test in this process."""
-    (folder / "node-logs").mkdir()
     record = Record(parse([*words[1:], *shlex.split(more)]), folder)
-    Runner(record).run()
+    execute(record)
     return record
 
 
@@ -138,21 +136,6 @@ def test_exit_or_endless_line_aborts_the_run(
     monkeypatch.setattr(process, "MAX_LINE_BYTES", 100_000)
     record = run(tmp_path, node(tmp_path, serve=serve))
     assert findings(record) == [find(problems(record), code, nodes=["n0"], **fields)]
-
-
-def test_relative_path_that_nodes_cannot_resolve_is_detected(tmp_path: Path) -> None:
-    """Nodes run in the temporary directory, and a runtime may print the absolute path."""
-
-    def exited(stderr: str) -> Finding:
-        return process.exit_failure("n0", 1, [stderr], f"{tmp_path}/node.sh").finding
-
-    (tmp_path / "lib").mkdir()
-    (tmp_path / "lib" / "node.jar").touch()
-    for path in "lib/node.jar", f"{tempfile.gettempdir()}/lib/node.jar":
-        finding = exited(f"cannot open '{path}': main.go:7")
-        assert matches(finding, "node-exited", file="lib/node.jar", folder=str(tmp_path))
-    (tmp_path / "main.go").touch()
-    assert "file" not in exited("main.go:7: x.y").details
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ STORES = ("lin-kv", "seq-kv", "lww-kv")
 
 
 def service(name: str, seed: int = 1) -> Service:
-    return Services(random.Random(seed))[name]
+    return Services(random.Random(seed)).by_name[name]
 
 
 def ask(store: Service, type: str, src: str = "n0", **fields: Any) -> Any:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import os
 import re
+import select
 import shutil
 import subprocess
 import sys
@@ -14,13 +16,13 @@ from typing import Any
 
 import pytest
 
-from test_workbench.support.findings import find
+from test_workbench.support.findings import find, matches
 from test_workbench.support.simulated import ECHO, NODE, ends, problems, simulate
 from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable
 from workbench import clock
 from workbench.clock import SECOND
 from workbench.model.finding import Code
-from workbench.run import simulation
+from workbench.run import simulation, virtual_node
 
 EVERY_FAULT = "partition,loss,duplicate,pause,clock,kill"
 
@@ -313,3 +315,36 @@ def test_constants_replace_those_of_the_program_and_later_ones_derive_from_them(
     (log,) = tmp_path.glob("*/node-logs/n0.log")
     assert "double: 14" in log.read_text()
     find(problems(simulate(tmp_path, program, f"{words} SIZE=7")), "cannot-start", names=["SIZE"])
+
+
+class SlowTerminal(io.StringIO):
+    """Input from a user who needs 0.4 s of real time for each line."""
+
+    def readline(self, *size: int) -> str:  # type: ignore[override]
+        select.select([], [], [], 0.4)
+        return super().readline(*size)
+
+
+@pytest.mark.parametrize("blocking", [False, True])
+def test_breakpoint_opens_pdb_without_a_time_limit_and_quit_stops_the_run(
+    blocking: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = f"""
+@node.on("echo", blocking={blocking})
+def echo(msg):
+    for attempt in range(3):
+        breakpoint()
+    node.reply(msg, {{"type": "echo_ok", "echo": msg["body"]["echo"]}})
+"""
+    screen = io.StringIO()
+    commands = ['p msg["body"]["type"]', "next", "continue", "p 6 * 7", "quit"]
+    monkeypatch.setattr(sys, "__stdin__", SlowTerminal("\n".join(commands)))
+    monkeypatch.setattr(sys, "__stdout__", screen)
+    monkeypatch.setattr("pdb.set_trace", lambda: pytest.fail("pdb opened without a terminal"))
+    monkeypatch.setattr(simulation, "MAX_TURN_SECONDS", 1)  # less than the commands take
+    monkeypatch.setattr(virtual_node, "MAX_HANDLER_SECONDS", 1)
+    run = simulate(tmp_path, program, "-w echo --time-limit 2")
+    assert "'echo'\n" in screen.getvalue() and "42\n" in screen.getvalue()
+    assert screen.getvalue().count("(Pdb)") == len(commands)
+    assert not problems(run) and matches(run.metadata.interruption, "interrupted", by="pdb")
+    assert not sys.gettrace()  # tracing would disable the watchdog in later tests

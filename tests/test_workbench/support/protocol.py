@@ -19,15 +19,15 @@ def message(dest: str = "n1", **fields: Any) -> bytes:
 
 
 def validate(line: bytes, node: str = "n0") -> Finding:
-    """Returns the finding for a line of a node. n1 was paused, and c0, c1 and c2 have left."""
-    network = Network(lambda _: 0, 1, lambda *_: None)
+    """Returns the finding for a line of output. n1 was paused, and c0 to c2 have disconnected."""
     record = Record(Options(bin=Path(), node_count=2, concurrency=1, seed=1), Path())
+    network = Network(record.options, lambda *_: None)
     for name in record.options.node_ids:
-        network.expect(name)
-    for after in ("init", "timeout", "unknown-outcome"):
-        network.close_client(network.join(print), after)
+        network.add_server(name)
+    for reason in ("init", "timeout", "unknown-outcome"):
+        network.close_client(network.add_client(print), reason)
     validator = Validator(network, record)
-    validator.paused.add("n1")
+    validator.ever_paused.add("n1")
     try:
         validator.parse(node, line)
     except ProtocolViolation as violation:
@@ -39,7 +39,6 @@ def validate(line: bytes, node: str = "n0") -> Finding:
 LINES: list[tuple[bytes, Code, dict[str, Any]]] = [
     (b" ", "invalid-json", {"case": "empty-line"}),
     (b"7 nodes are up", "invalid-json", {"case": "not-a-message"}),
-    (b"2026/12/22 18:00:01 Received {}", "invalid-json", {"case": "not-a-message"}),
     (b"\xef\xbb\xbf{}", "invalid-json", {"case": "not-a-message"}),
     (b'{"src": "\xff"}', "invalid-json", {"case": "not-utf8", "position": 10}),
     (b"{'src': 'n0'}", "invalid-json", {"position": 2}),
@@ -51,7 +50,7 @@ LINES: list[tuple[bytes, Code, dict[str, Any]]] = [
     (
         b'{"Src": "n0", "type": "hi"}',
         "malformed-message",
-        {"fields": ["src", "dest", "body"], "spelling": "Src", "has_type": True},
+        {"fields": ["src", "dest", "body"], "case": "missing-fields"},
     ),
     (message(body=[]), "malformed-message", {"case": "field-type", "field": "body"}),
     (message(id=True), "malformed-message", {"case": "field-type", "field": "id"}),
@@ -69,5 +68,5 @@ LINES: list[tuple[bytes, Code, dict[str, Any]]] = [
     (message("c2"), "late-reply", {"case": "unknown-outcome", "client": "c2"}),
     (message("c0", body={"type": "init_ok"}), "duplicate-init-ok", {"severity": "warning"}),
     (message() + b" sent", "trailing-output", {"severity": "warning", "output": "sent"}),
-    (message("n0", src="n1"), "wrong-source", {"severity": "warning", "is_swapped": True}),
+    (message("n0", src="n1"), "wrong-source", {"severity": "warning", "src": "n1"}),
 ]

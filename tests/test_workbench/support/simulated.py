@@ -14,7 +14,7 @@ from workbench.model.finding import Finding
 from workbench.model.history import Op
 from workbench.model.record import Record
 from workbench.report.diagnostics import render
-from workbench.run.runner import Runner
+from workbench.run.runner import execute
 from workbench.workloads import check_run
 
 NODE = """\
@@ -43,7 +43,7 @@ def simulate(folder: Path, program: Path | str, args: str) -> Record:
         program = runnable(folder / "program.py", NODE.format(program))
     command = f"--bin {shlex.quote(str(program))} --simulate --seed 1 --node-count 1 {args}"
     record = Record(flags.parse(shlex.split(command)), folder)
-    Runner(record).run()
+    execute(record)
     return record
 
 

@@ -16,7 +16,7 @@ from workbench.model.history import Op, outcome, paired, shorten
 from workbench.model.journal import show_json
 from workbench.model.protocol import Aborted, Message
 from workbench.model.record import Record
-from workbench.run.observer import Observer
+from workbench.run import Observer
 from workbench.store.history import to_txt
 from workbench.store.roles import State, leader, parse_state
 

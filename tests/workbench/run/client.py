@@ -1,4 +1,4 @@
-"""The clients of a run, and the meaning of replies (maelstrom.client)."""
+"""Clients, and the outcome of an operation that fails (maelstrom.client)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from workbench.run.network import Network
 class Client:
     """Sends one request at a time to its node, and waits for the reply.
 
-    `on_timeout(client)` is called when no reply has come in time.
+    `on_timeout(client)` is called when a request has had no reply for `timeout` seconds.
     """
 
     def __init__(
@@ -35,18 +35,19 @@ class Client:
         node_id: str,
         network: Network,
         timeout: float,
-        on_timeout: Callable[[Client], object] = lambda client: None,
+        on_timeout: Callable[[Client], object],
     ) -> None:
-        self.client_id, self.node_id, self.timeout = network.join(self._receive), node_id, timeout
+        self.client_id = network.add_client(self._receive)
+        self.node_id, self.timeout = node_id, timeout
         self.state: dict[str, Any] = {}  # for the workload's own use
         self.request: Body = {}  # the latest request
-        self.request_id = 0  # the id of that request's message
-        self.reply: Body | None = None  # the reply to that request; None until it arrives
+        self.request_id = 0  # its id in the journal
+        self.reply: Body | None = None  # its reply, once that has arrived
         self._network, self._on_timeout = network, on_timeout
         self._pending_reply: asyncio.Future[Body | None] | None = None
 
     async def call(self, type: str, fields: Body | None = None, *reply_keys: str) -> Body:
-        """Sends a request, and returns its reply, which must have exactly the `reply_keys`.
+        """Sends a request and returns its reply, which must have exactly the `reply_keys`.
 
         Raises NoReply, Refused or Malformed.
         """
@@ -55,11 +56,14 @@ class Client:
         return reply
 
     async def ask(self, type: str, fields: Body | None = None) -> Body:
-        """Sends a request, and returns its reply unchecked. Raises NoReply or Refused."""
+        """Sends a request and returns its reply without validating it.
+
+        Raises NoReply or Refused.
+        """
         loop = asyncio.get_running_loop()
         msg_id = self.request.get("msg_id", 0) + 1
-        # The type stands behind the arguments, as in Maelstrom (maelstrom.client/defrpc). A node in
-        # C or shell may search a line with a pattern that depends on the order.
+        # Keep Maelstrom's field order (maelstrom.client/defrpc): a node written in C or shell may
+        # parse its input with a pattern that depends on it.
         self.request = {**(fields or {}), "type": type, "msg_id": msg_id}
         self.reply = None
         self._pending_reply = loop.create_future()
@@ -75,9 +79,9 @@ class Client:
         return reply
 
     def _receive(self, message: Message) -> None:
-        """Takes a message. Only the reply to the request in flight counts."""
+        """Accepts the reply to the request in flight, and ignores all other messages."""
         msg_id = message["body"].get("in_reply_to")
-        # 1.0 and true equal 1 in Python, but are not message ids
+        # 1.0 and true equal 1 in Python, but they are not message ids.
         is_reply = type(msg_id) is int and msg_id == self.request.get("msg_id")
         if is_reply and self._pending_reply and not self._pending_reply.done():
             self._pending_reply.set_result(message["body"])
@@ -88,47 +92,56 @@ class Client:
             future.set_result(None)
 
 
-class Completion(NamedTuple):
-    """The outcome of an operation, and what was wrong with its reply, if anything."""
+class InitClient(Client):
+    """A client for the init request. It disconnects on the reply, so a second one is detected."""
 
-    type: str  # "ok", "fail" or "info"
+    def _receive(self, message: Message) -> None:
+        super()._receive(message)
+        if self._pending_reply and self._pending_reply.done():
+            self._network.close_client(self.client_id, "init")
+
+
+class Outcome(NamedTuple):
+    """How an unsuccessful operation is recorded in the history."""
+
+    type: str  # "fail" or "info"
     error: Any = None
-    problem: Malformed | None = None
+    problem: Malformed | None = None  # set if the reply was malformed
 
 
-def completion(error: Exception, is_read: bool, catches_errors: bool) -> Completion:
-    """Returns the completion of an operation that raised this error.
+def outcome_of(error: Exception, is_read: bool, catches_errors: bool) -> Outcome:
+    """Returns the outcome of an operation that raised `error` (maelstrom.client/with-errors).
 
-    Maelstrom's with-errors does the same: without a definite error, a read has failed, and another
-    operation may have happened. Where the workload does not catch errors, Jepsen makes all of them
-    `:info`.
+    After an indefinite error, a read counts as failed, because it has no side effects. Any other
+    operation may have taken effect, so it is `:info`. If the workload does not catch errors, Jepsen
+    records every error as `:info`.
     """
     indefinite_type = "fail" if is_read else "info"
     match error:
         case Crashed():
-            return Completion("info")
+            return Outcome("info")
         case Malformed():
-            return Completion("info", MALFORMED, error)
+            return Outcome("info", MALFORMED, error)
         case NoReply() if catches_errors:
-            return Completion(indefinite_type, NET_TIMEOUT)
+            return Outcome(indefinite_type, NET_TIMEOUT)
         case NoReply():
-            return Completion("info", f"{INDETERMINATE_PREFIX}Client read timeout")
-        case Refused():
-            reply, code = error.reply, error.reply.get("code")
+            return Outcome("info", f"{INDETERMINATE_PREFIX}Client read timeout")
+        case Refused(reply=reply):
+            code = reply.get("code")
             problem, name, is_definite = None, "unknown", False
             if type(code) is int:
                 name, is_definite = ERRORS.get(code, (name, is_definite))
             else:  # Maelstrom accepts any code, or none
                 problem = Malformed("error-code")
             if not catches_errors:
-                return Completion("info", _exception_text(code, name, is_definite, reply), problem)
+                return Outcome("info", _exception_text(code, name, is_definite, reply), problem)
             details = [Keyword(name), reply.get("text")]
-            return Completion("fail" if is_definite else indefinite_type, details, problem)
+            return Outcome("fail" if is_definite else indefinite_type, details, problem)
     raise error
 
 
 def _exception_text(code: Any, name: str, is_definite: bool, body: Body) -> str:
-    """Returns the text of the exception that Maelstrom's client throws for an error."""
+    """Returns the message of the exception that Maelstrom's client throws for an error reply."""
     exception = {
         "type": Keyword("rpc-error"),
         "code": code,

@@ -1,6 +1,4 @@
-"""Ends processes together with the bench, however that ends, even by SIGKILL."""
-
-from __future__ import annotations
+"""Kills the workbench's child processes when the workbench exits, even on SIGKILL."""
 
 import os
 import subprocess
@@ -8,29 +6,33 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-# The script reads ids of process groups: the first line with an id adds the group, the second
-# removes it. Stdin ends when no process holds the pipe any more. A child between fork and exec
-# still holds the pipe, so the script cannot miss a child that has yet to join.
+# Each line on stdin is a process group id. Its first occurrence registers the group, and its second
+# unregisters it. Stdin reaches EOF once every process has closed the pipe. A child still holds the
+# pipe between fork and exec, so the script cannot miss one that has not registered yet.
 GUARD_SCRIPT = """
 import os, sys
 groups = set()
-for line in sys.stdin: groups ^= {int(line)}
+for line in sys.stdin:
+    groups ^= {int(line)}
 for group in groups:
-    try: os.killpg(group, 9)
-    except OSError: pass
+    try:
+        os.killpg(group, 9)
+    except OSError:
+        pass
 for folder in sys.argv[1:]:
     import shutil, time
-    for _ in range(100):  # what was killed may still write a file
+    for _ in range(100):  # a dying process may still create a file
         shutil.rmtree(folder, ignore_errors=True)
-        if not os.path.exists(folder): break
+        if not os.path.exists(folder):
+            break
         time.sleep(0.01)
 """
 
 
 class Guard:
-    """A helper process that kills the registered groups when the last holder of its pipe ends.
+    """A helper process that waits for EOF on a pipe, and then kills the registered process groups.
 
-    The helper then removes the folder, if one is given.
+    If `folder` is given, the helper deletes it afterwards.
     """
 
     def __init__(self, folder: Path | None = None) -> None:
@@ -44,34 +46,33 @@ class Guard:
         self._pipe = self._process.stdin
 
     def join(self) -> None:
-        """Makes the calling process the leader of a new group, and registers the group.
+        """Moves the calling process into a new process group, and registers that group.
 
-        The caller's children belong to the group, too. A child calls this before it runs its
-        program, so the program never runs unguarded.
+        A child calls this between fork and exec, so its program never runs unguarded.
         """
         os.setpgid(0, 0)
         os.write(self._pipe.fileno(), b"%d\n" % os.getpid())
 
     def forget(self, group: int) -> None:
-        """Unregisters a group that has ended."""
-        with suppress(OSError):  # the guard was killed from outside
+        """Unregisters a process group that has exited, because its id may be reused."""
+        with suppress(OSError):  # someone has killed the guard
             self._pipe.write(b"%d\n" % group)
 
     def leave(self) -> None:
-        """Closes this process's end of the pipe, so that the guard does not wait for it."""
+        """Closes this process's copy of the pipe, so that the guard does not wait for it."""
         self._pipe.close()
 
     def end(self) -> None:
         """Closes the pipe, and waits up to 10 s for the guard to clean up and exit."""
-        with suppress(subprocess.TimeoutExpired):  # an escaped process may still hold the pipe
+        with suppress(subprocess.TimeoutExpired):  # a daemonized process may still hold the pipe
             self._process.communicate(timeout=10)
 
 
-guards: list[Guard] = []  # the last one gets the nodes that this process starts
+guards: list[Guard] = []  # a stack; new nodes register with the top one
 
 
 def guard() -> Guard:
-    """Returns the guard of this process, and of those that it forks."""
+    """Returns the current guard, starting one if necessary. Forked children inherit it."""
     if not guards:
         guards.append(Guard())
     return guards[-1]

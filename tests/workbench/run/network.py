@@ -1,16 +1,19 @@
-"""The network between nodes, services and clients, with the real Maelstrom's rules (maelstrom.net).
+"""The network between nodes, services and clients. It follows Maelstrom's rules (maelstrom.net).
 
-- A message between servers has a random latency. A message to or from a client has none, and
-  faults do not reach it.
-- A server has one queue, ordered by due time, and gets one message at a time. The network takes the
-  first message of the queue. If a partition cuts its link *at that moment*, the message is lost.
-  Otherwise the network waits until the message is due, delivers it, and takes the next one. All
-  others wait meanwhile, clients' requests included, even those that are due earlier.
-- Services are servers that faults do not reach: a service cannot detect a duplicated request, so
-  a duplicate could make a correct node fail.
+Nodes and services are both *servers*.
+
+- Messages between servers have a random latency. Messages to or from a client have none, and are
+  not affected by faults.
+- Each server has one queue, ordered by due time. The network removes the first message, and drops
+  it if a partition cuts its link *at that moment*. Otherwise it waits until the message is due,
+  delivers it, and moves on to the next. This is head-of-line blocking: messages that are queued in
+  the meantime have to wait, even client requests that are due earlier.
+- Services are not affected by faults. They cannot detect a duplicated request, so a duplicate
+  could make a correct node fail.
+
+Two flags depart from these rules. --independent-delivery removes head-of-line blocking, which
+reorders more messages. --uneven scales the latency of each link by a fixed random factor.
 """
-
-from __future__ import annotations
 
 import asyncio
 import json
@@ -21,156 +24,137 @@ from heapq import heappop, heappush
 from itertools import count
 
 from workbench.clock import hashed_random, now
-from workbench.model.protocol import Message
+from workbench.model.options import Options
+from workbench.model.protocol import SERVICE_TYPES, Message
 
-Receive = Callable[[Message], object]  # returns False if the receiver is dead
-
-
+Receive = Callable[[Message], object]  # returns False if the receiver is down
 Grudge = Mapping[str, Collection[str]]  # maps each node to the nodes whose messages it drops
-MAX_LATENCY_FACTOR = 3.0  # between two servers, with --uneven
+
+MAX_LATENCY_FACTOR = 3.0  # for --uneven
 MAX_DUPLICATE_DELAY_SECONDS = 1.0
-WAKE_DELAY_RANGE_SECONDS = 0.0001, 0.0005  # until an idle simulated server gets a due message
+# An idle simulated server takes this long to wake up, like a real process. Without the delay,
+# nothing could happen between a node's read and its write, and races would stay hidden.
+WAKE_DELAY_RANGE_SECONDS = 0.0001, 0.0005
 
 
-def draw_latency(mean: float, dist: str, quantile: float) -> float:
-    """Returns a latency in seconds, rounded down to whole milliseconds as in Maelstrom.
+def latency_quantile(mean_ms: float, distribution: str, quantile: float) -> float:
+    """Returns a quantile (0 to 1) of a latency distribution, in seconds.
 
-    `mean` is in ms, `dist` names the distribution, and `quantile` is from 0 to 1.
+    As in Maelstrom, latencies are rounded down to whole milliseconds.
     """
-    if dist == "uniform":
-        return int(2 * mean * quantile) / 1000
-    if dist == "exponential":
-        return int(-mean * math.log(1 - quantile)) / 1000
-    return int(mean) / 1000
+    if distribution == "uniform":
+        return int(2 * mean_ms * quantile) / 1000
+    if distribution == "exponential":
+        return int(-mean_ms * math.log(1 - quantile)) / 1000
+    return int(mean_ms) / 1000
 
 
 @dataclass
 class Inbox:
-    """A server's queue."""
+    """The messages on their way to one server."""
 
-    receive: Receive | None = None  # takes the messages; None before the server's start
+    receive: Receive | None = None  # None until the server first connects
     queue: list[tuple[float, int, Message]] = field(default_factory=list)  # a heap by due time
-    delivery: asyncio.Handle | None = None  # the next delivery; None while the queue is empty
+    delivery: asyncio.Handle | None = None  # the scheduled `_drain` call; None while idle
 
 
 class Network:
-    """Carries messages.
+    """Routes messages, and applies latency and faults to them.
 
-    - `cuts` are the links that are cut, by the name of the fault.
-    - `chances` has the probabilities of "loss" and "duplicate", while these faults are active: that
-      a message between nodes is lost, or that a copy follows it.
-    - `latency(quantile)` returns that quantile of the latency distribution, in seconds.
-    - `on_event(event, message)` reports "send", "recv", or the cause of a loss: the name of a
-      fault, or "down" if the receiver was dead.
+    `on_event(event, message)` is called with "send", "recv", or the reason why the message was
+    lost: the name of a fault, or "down" if the receiver was dead.
 
-    With `is_independent`, a message is delivered when it is due, whatever else is in the queue. So
-    more messages overtake each other than in Maelstrom.
-
-    With `is_uneven`, nodes are at different distances.
-
-    With `is_simulated`, an idle server gets a due message after a short delay, as real processes
-    do. Otherwise nothing could happen between a node's read and its write, and no race would show.
+    The nemesis injects faults by setting these attributes:
+        grudges: the links that are cut, by the name of the fault.
+        probabilities: the per-message probabilities of "loss" and "duplicate".
     """
 
-    def __init__(
-        self,
-        latency: Callable[[float], float],
-        seed: int,
-        on_event: Callable[[str, Message], object],
-        is_independent: bool = False,
-        is_simulated: bool = False,
-        is_uneven: bool = False,
-    ) -> None:
-        self._latency, self._seed, self._on_event = latency, seed, on_event
-        self._is_independent, self._is_simulated = is_independent, is_simulated
-        self._is_uneven = is_uneven
-        self.cuts: dict[str, Grudge] = {}
-        self.chances: dict[str, float] = {}
-        self.clients: dict[str, Receive] = {}  # by id
-        self.closed: dict[str, str] = {}  # by client that has left: see `close_client`
-        self.services: set[str] = set()
-        self._inboxes: dict[str, Inbox] = {}
+    def __init__(self, options: Options, on_event: Callable[[str, Message], object]) -> None:
+        self.grudges: dict[str, Grudge] = {}
+        self.probabilities: dict[str, float] = {}
+        self.clients: dict[str, Receive] = {}
+        self.closed_clients: dict[str, str] = {}  # the reason, by client id; see `close_client`
+        self.servers: dict[str, Inbox] = {}
+        self._options, self._on_event = options, on_event
         self._ids, self._tie_breakers = count(), count()
-        self._draw_counts: dict[str, tuple[int, int]] = {}  # by link: (millisecond, draws in it)
+        self._last_random: dict[str, tuple[int, int]] = {}  # by link: (millisecond, sequence)
 
-    @property
-    def servers(self) -> Collection[str]:
-        """The nodes and the services."""
-        return self._inboxes.keys()
-
-    def join(self, receive: Receive) -> str:
+    def add_client(self, receive: Receive) -> str:
         """Adds a client, and returns its id."""
-        client_id = f"c{len(self.clients) + len(self.closed)}"
+        client_id = f"c{len(self.clients) + len(self.closed_clients)}"
         self.clients[client_id] = receive
         return client_id
 
-    def close_client(self, client_id: str, after: str) -> None:
-        """Removes a client after "init", a "timeout" or an "unknown-outcome".
+    def close_client(self, client_id: str, reason: str) -> None:
+        """Removes a client. Any later message to it is a protocol violation.
 
-        A later message to this client is a protocol violation.
+        `reason` is "init", "timeout" or "unknown-outcome".
         """
         del self.clients[client_id]
-        self.closed[client_id] = after
+        self.closed_clients[client_id] = reason
 
-    def expect(self, server: str) -> None:
-        """Adds a server. Its messages are queued until `start`."""
-        self._inboxes[server] = Inbox()
+    def add_server(self, server: str) -> None:
+        """Adds a server. Messages to it are queued until it connects."""
+        self.servers[server] = Inbox()
 
-    def start(self, server: str, receive: Receive) -> None:
-        """Delivers a server's messages from now on. A restarted server has an empty queue."""
-        inbox = self._inboxes[server]
+    def connect(self, server: str, receive: Receive) -> None:
+        """Starts delivering a server's messages. Reconnecting discards the queued ones."""
+        inbox = self.servers[server]
         if inbox.receive:
             if inbox.delivery:
                 inbox.delivery.cancel()
-            inbox = self._inboxes[server] = Inbox()
+            inbox = self.servers[server] = Inbox()
         inbox.receive = receive
         self._wake(inbox)
 
     def send(self, message: Message) -> int:
-        """Sends a well-formed message to a client or a server of this network. Returns its id."""
-        src, dest, body = message["src"], message["dest"], message["body"]
-        # In the order of Maelstrom's fields (maelstrom.net.message), for a node that needs it.
-        id = next(self._ids)
-        message = {"id": id, "src": src, "dest": dest, "body": body}
+        """Sends a valid message to a known client or server, and returns the message's id."""
+        id, src, dest = next(self._ids), message["src"], message["dest"]
+        # Keep Maelstrom's field order (maelstrom.net.message), in case a node depends on it.
+        message = {"id": id, "src": src, "dest": dest, "body": message["body"]}
         self._on_event("send", message)
         if receive := self.clients.get(dest):
-            self._deliver_now(message, receive)
+            self._deliver(message, receive)
             return id
-        if self.chances:  # skips these checks while neither fault is active
-            is_between_nodes = src in self._inboxes and self.services.isdisjoint((src, dest))
-            if is_between_nodes and self._draw(message) < self.chances.get("duplicate", 0):
-                copy = json.loads(json.dumps(message))  # a receiver may change its message
-                delay = MAX_DUPLICATE_DELAY_SECONDS * self._draw(message)
+        if self.probabilities and self._is_node(src) and self._is_node(dest):
+            if self._random(message) < self.probabilities.get("duplicate", 0):
+                copy = json.loads(json.dumps(message))  # the receiver may mutate the original
+                delay = MAX_DUPLICATE_DELAY_SECONDS * self._random(message)
                 asyncio.get_running_loop().call_later(delay, self._enqueue, copy)
-            if is_between_nodes and self._draw(message) < self.chances.get("loss", 0):
+            if self._random(message) < self.probabilities.get("loss", 0):
                 self._on_event("loss", message)
                 return id
         self._enqueue(message)
         return id
 
-    def _draw(self, message: Message) -> float:
-        """Draws a number from 0 to 1 for a message, by its link and the time alone.
+    def _is_node(self, name: str) -> bool:
+        return name in self.servers and name not in SERVICE_TYPES
 
-        So removing an operation from a test does not change the draws for other messages.
+    def _random(self, message: Message) -> float:
+        """Returns a number from 0 to 1 that depends only on the message's link and the time.
+
+        This helps shrinking: removing an operation does not change the fate of other messages.
         """
-        link, moment = f"{message['src']} {message['dest']}", int(now() * 1000)
-        last_moment, draws = self._draw_counts.get(link, (0, 0))
-        draws = draws + 1 if last_moment == moment else 0
-        self._draw_counts[link] = moment, draws
-        return hashed_random(self._seed, link, moment, draws)
+        link, millisecond = f"{message['src']} {message['dest']}", int(now() * 1000)
+        last_millisecond, sequence = self._last_random.get(link, (0, 0))
+        sequence = sequence + 1 if last_millisecond == millisecond else 0
+        self._last_random[link] = millisecond, sequence
+        return hashed_random(self._options.seed, link, millisecond, sequence)
 
-    def _latency_factor(self, message: Message) -> float:
-        """Returns the factor of the latency between two servers, the same in both directions."""
-        if not self._is_uneven:
-            return 1.0
-        ends = sorted((message["src"], message["dest"]))
-        return MAX_LATENCY_FACTOR * hashed_random(self._seed, "distance", *ends)
+    def _latency(self, message: Message) -> float:
+        """Returns a random latency for a message between servers, in seconds."""
+        options = self._options
+        latency = latency_quantile(options.latency, options.latency_dist, self._random(message))
+        if options.uneven:
+            link = sorted((message["src"], message["dest"]))  # the same in both directions
+            latency *= MAX_LATENCY_FACTOR * hashed_random(options.seed, "distance", *link)
+        return latency
 
     def _enqueue(self, message: Message) -> None:
         due = now()
-        if message["src"] in self._inboxes:
-            due += self._latency(self._draw(message)) * self._latency_factor(message)
-        inbox = self._inboxes[message["dest"]]
+        if message["src"] in self.servers:
+            due += self._latency(message)
+        inbox = self.servers[message["dest"]]
         heappush(inbox.queue, (due, next(self._tie_breakers), message))
         if inbox.receive and not inbox.delivery:
             self._wake(inbox)
@@ -178,44 +162,44 @@ class Network:
     def _wake(self, inbox: Inbox) -> None:
         """Schedules the next delivery to an idle server."""
         loop = asyncio.get_running_loop()
-        if self._is_simulated and inbox.queue:
-            least, most = WAKE_DELAY_RANGE_SECONDS
-            moment = least + (most - least) * self._draw(inbox.queue[0][2])
-            inbox.delivery = loop.call_later(moment, self._drain, inbox)
+        if self._options.simulate and inbox.queue:
+            low, high = WAKE_DELAY_RANGE_SECONDS
+            delay = low + (high - low) * self._random(inbox.queue[0][2])
+            inbox.delivery = loop.call_later(delay, self._drain, inbox)
         else:
             inbox.delivery = loop.call_soon(self._drain, inbox)
 
     def _drain(self, inbox: Inbox, message: Message | None = None) -> None:
-        """Delivers `message`, if given, and then the queued messages until one is not yet due."""
+        """Delivers `message`, if given, and then queued messages until one is not yet due."""
         assert inbox.receive
         if message:
-            self._deliver_now(message, inbox.receive)
+            self._deliver(message, inbox.receive)
         loop = asyncio.get_running_loop()
         while inbox.queue:
             due, _, message = heappop(inbox.queue)
-            if self._is_independent:
+            if self._options.independent_delivery:
                 loop.call_at(due, self._deliver_unless_cut, message, inbox.receive)
-            elif cut := self._cutting_fault(message):
-                self._on_event(cut, message)
+            elif fault := self._cutting_fault(message):
+                self._on_event(fault, message)
             elif due > loop.time():
                 inbox.delivery = loop.call_at(due, self._drain, inbox, message)
                 return
             else:
-                self._deliver_now(message, inbox.receive)
+                self._deliver(message, inbox.receive)
         inbox.delivery = None
 
-    def _cutting_fault(self, message: Message) -> str:
-        """Names the fault that cuts a message's link; "" if none does."""
+    def _cutting_fault(self, message: Message) -> str | None:
+        """Returns the name of the fault that cuts a message's link, if any."""
         src, dest = message["src"], message["dest"]
-        return next((name for name, cut in self.cuts.items() if src in cut.get(dest, ())), "")
+        return next((name for name, cut in self.grudges.items() if src in cut.get(dest, ())), None)
 
     def _deliver_unless_cut(self, message: Message, receive: Receive) -> None:
-        if cut := self._cutting_fault(message):
-            self._on_event(cut, message)
+        if fault := self._cutting_fault(message):
+            self._on_event(fault, message)
         else:
-            self._deliver_now(message, receive)
+            self._deliver(message, receive)
 
-    def _deliver_now(self, message: Message, receive: Receive) -> None:
+    def _deliver(self, message: Message, receive: Receive) -> None:
         self._on_event("recv", message)
         if receive(message) is False:
             self._on_event("down", message)

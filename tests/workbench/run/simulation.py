@@ -1,79 +1,78 @@
-"""Nodes in this process and on the clock of the run, so that a seed repeats a run.
+"""Simulated nodes, which run inside this process in virtual time. A seed determines the whole run.
 
-The unchanged program runs once for each node, with stand-ins for the outside world:
-`program` lists what it may use. Nodes share no objects: their messages pass as JSON text.
+Each node is a separate instance of the user's unmodified program; `program` lists what it may use.
+Nodes share no objects, because their messages are serialized as JSON.
 """
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import io
 import json
 import math
 import os
+import pdb
 import random
 import sqlite3
 import sys
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import node as node_module
-from node import encode
-from workbench.clock import REAL_TIME, Overdue, now, seeded_rng, watchdog
+from workbench.clock import REAL_TIME, Interrupted, Overdue, now, seeded_rng, watchdog
 from workbench.model.options import Options
 from workbench.model.protocol import Aborted, Message
-from workbench.run import program
-from workbench.run.program import StandIns, is_debugged
-from workbench.run.virtual_node import NEVER, Ended, HandlerThread, Killed, VirtualNode
+from workbench.run.program import Program, is_debugged, require_node_py
+from workbench.run.virtual_node import NEVER, Exited, Killed, VirtualNode
 from workbench.store.node_log import NodeLog
 
-MAX_CLOCK_OFFSET_SECONDS = 1000.0  # between the clocks of two nodes at the start
-MAX_KILL_DELAY_STEPS = 16  # a kill strikes before one of this many next steps of a node
-MAX_KILL_DELAY_SECONDS = 0.2  # the kill strikes by then, even if the node takes few steps
-MAX_EVENTS_PER_SECOND = 20_000  # a node's messages and timers; more count as an endless loop
-REAL_CONNECT = sqlite3.connect  # before it is replaced
-REAL_BREAKPOINT_HOOK = sys.breakpointhook
-MAX_TURN_SECONDS = 5.0  # real time; above MAX_HANDLER_SECONDS, whose error says more
+MAX_CLOCK_OFFSET_SECONDS = 1000.0  # between the clocks of any two nodes at startup
+MAX_KILL_DELAY_STEPS = 16  # a kill takes effect within this many steps,
+MAX_KILL_DELAY_SECONDS = 0.2  # or within this time if the node is idle
+MAX_EVENTS_PER_SECOND = 20_000  # messages and timers per node; more indicate a livelock
+MAX_TURN_SECONDS = 5.0  # real time; exceeds MAX_HANDLER_SECONDS, which has a more specific error
+# The originals of functions that are patched while a node runs.
+REAL_CONNECT, REAL_BREAKPOINT_HOOK = sqlite3.connect, sys.breakpointhook
 
 
-class Clock:
-    """A node's clock. It shows seconds, and can run fast or slow."""
+class NodeClock:
+    """A node's clock, in seconds. It has an offset from virtual time, and may run fast or slow."""
 
     def __init__(self, reading: float) -> None:
         self._rate, self._now = 1.0, asyncio.get_running_loop().time
-        self._base_time, self._base_reading = now(), reading  # at the last change of rate
+        self._base_time, self._base_reading = now(), reading  # as of the last change of rate
 
-    def __call__(self) -> float:
+    def read(self) -> float:
         return self._base_reading + (self._now() - self._base_time) * self._rate
 
     def set_rate(self, rate: float) -> None:
-        """Makes the clock advance `rate` seconds per second from now on. It does not jump."""
-        self._base_reading, self._base_time, self._rate = self(), now(), rate
+        """Makes the clock advance `rate` seconds per second from now on, without a jump."""
+        self._base_reading, self._base_time, self._rate = self.read(), now(), rate
 
     def time_of(self, reading: float) -> float:
-        """Returns the run's time at which the clock shows `reading`: always later than now.
+        """Returns the virtual time at which the clock will show `reading`.
 
-        Otherwise a rounding error could make a timer fire too early again and again.
+        The result is always in the future. Otherwise, a rounding error could make a timer fire too
+        early again and again without time advancing.
         """
-        moment = self._base_time + (reading - self._base_reading) / self._rate
-        return max(moment, math.nextafter(now(), math.inf))
+        time = self._base_time + (reading - self._base_reading) / self._rate
+        return max(time, math.nextafter(now(), math.inf))
 
 
 class SimulatedNode:
-    """A simulated node with its machine: clock, disk, arrived messages and turns.
+    """The simulated counterpart of `Process`. It owns a node's clock and disk, and runs its turns.
 
-    Messages that arrive at the same time, or during a pause, make one turn.
+    Messages that arrive at the same time, or during a pause, are handled in a single turn.
 
-    A node takes a *step* with each statement of its databases, each line of its output, and the end
-    of each turn. A kill strikes before a random one of the next steps. Only committed changes of a
-    database survive it.
+    A kill can interrupt a turn. Each SQL statement, each line of output and the end of each turn
+    counts as a *step*, and the node dies just before a random one of its next steps. Only committed
+    transactions survive.
 
-    `on_stdout(line)` and `on_stderr(text)` are called for each line of output. `peers`
-    are all nodes by their ids, for the debugger.
+    `on_stdout(line)` and `on_stderr(text)` are called for each line of output.
     """
 
     def __init__(
@@ -82,192 +81,190 @@ class SimulatedNode:
         argv: list[str],
         env: dict[str, str],
         log: NodeLog,
-        options: Options,
         on_stdout: Callable[[bytes], object],
         on_stderr: Callable[[str], object],
-        peers: Mapping[str, Any],
+        options: Options,
     ) -> None:
         self.node_id, self.log = node_id, log
-        self.node: VirtualNode | None = None  # the current incarnation; None while dead
-        self._argv, self._env, self._options = argv, env, options
-        self._on_stdout, self._on_stderr, self._peers = on_stdout, on_stderr, peers
+        self._argv, self._env, self._constants = argv, env, dict(options.constants)
+        self._on_stdout, self._on_stderr = on_stdout, on_stderr
         self._random = seeded_rng(options.seed, f"machine {node_id}")
-        self._clock = Clock(self._random.uniform(0, MAX_CLOCK_OFFSET_SECONDS))
+        self._clock = NodeClock(self._random.uniform(0, MAX_CLOCK_OFFSET_SECONDS))
+        self._node: VirtualNode | None = None  # the current incarnation; None while down
         self._databases: list[Database] = []
-        self._outbox: list[bytes] = []
-        self._inbox: list[Message] = []  # the messages of the next turn
+        self._inbox: list[Message] = []  # for the next turn
+        self._outbox: list[bytes] = []  # from the current turn
         self._is_paused = False
-        self._steps_left = NEVER  # steps until a kill strikes
+        self._steps_left = NEVER  # until a pending kill takes effect
         self._died = asyncio.Event()
-        self._second = self._events = 0  # a second of the run, and the events in it
-        self._timer: asyncio.Handle | None = None  # calls _run_timers when the next timer is due
-        self._due = NEVER  # when the next timer is due, on the node's clock
+        self._second = self._events = 0  # the current second of virtual time, and its event count
+        self._timer: asyncio.Handle | None = None  # the scheduled `_run_timers` call
+        self._timer_due = NEVER  # its time on the node's clock
 
-    async def start(self) -> None:
-        """Runs the program, which creates the node. Here node.main() returns at once.
+    def start(self) -> None:
+        """Runs the program up to node.main(), which returns immediately in a simulation.
 
-        A restarted node keeps its clock and its disk, but has another random generator.
+        A restarted node keeps its clock and its disk, but gets new random seeds.
         """
         self._is_paused, self._steps_left = False, NEVER
         self._died.clear()
         self.log.started()
-        machine, rng = self, Random(self._random.getrandbits(64))
-        random.seed(rng.getrandbits(64))  # for a program that does not draw from node.random
-
-        class MachineNode(VirtualNode):
-            def __init__(self) -> None:
-                super().__init__(machine._clock, rng, machine._outbox.append, machine._log_stderr)
-                machine.node = self
-
-        self._stand_ins = StandIns(
-            [*self._argv],  # a copy, because a program may change sys.argv
-            (node_module, "Node", MachineNode),
-            (os, "environ", {**self._env}),
-            (sys, "stdout", LineWriter(self._print)),
-            (sys, "stderr", LineWriter(self._log_stderr)),
-            (sqlite3, "connect", self._connect),
-            (sys, "breakpointhook", self._breakpoint),
-        )
+        self._program = self._create_program()
         details: dict[str, Any] = {"status": 0}
         try:
-            self._run(partial(program.run, self._argv[0], dict(self._options.constants)))
+            require_node_py(Path(self._argv[0]).read_bytes(), self._argv[0])
+            self._run_program(partial(self._program.load, self._constants))
         except SystemExit as error:
             is_status = isinstance(error.code, int | None)
             details = {"status": error.code or 0} if is_status else {"error": str(error.code)}
         except Exception as error:
             self._log_stderr(traceback.format_exc())
             details = {"error": f"{type(error).__name__}: {error}"}
-        if not (self.node and self.node.has_main):
+        if not (self._node and self._node.has_called_main):
             raise Aborted("node-exited", self.node_id, **details)
 
+    def _create_program(self) -> Program:
+        owner, rng = self, random.Random(self._random.getrandbits(64))
+        random.seed(rng.getrandbits(64))  # for programs that do not use node.random
+
+        class Incarnation(VirtualNode):
+            def __init__(self) -> None:
+                super().__init__(owner._clock.read, rng, owner._outbox.append, owner._log_stderr)
+                owner._node = self
+
+        return Program(
+            self._argv,
+            Incarnation,
+            (os, "environ", dict(self._env)),
+            (sys, "stdout", LineWriter(self._print)),
+            (sys, "stderr", LineWriter(self._log_stderr)),
+            (sys, "breakpointhook", _breakpoint),
+            (sqlite3, "connect", self._connect),
+        )
+
     def receive(self, message: Message) -> bool:
-        """Takes a message that has arrived. It is lost if the node is dead."""
-        if self.node:
+        """Queues a message for the node's next turn. Returns False if the node is down."""
+        if self._node:
             self._count_event("message-flood")
-            if message["src"][:1] != "n":  # a client or a service may keep its message
-                message = json.loads(encode(message))
+            if not message["src"].startswith("n"):  # clients and services keep a reference to it
+                message = json.loads(node_module.encode(message))
             if not self._inbox:
                 asyncio.get_running_loop().call_soon(self._handle_inbox)
             self._inbox.append(message)
-        return self.node is not None
+        return self._node is not None
+
+    # Faults
 
     async def kill(self) -> None:
-        """Kills the node before one of its next steps, or after a delay. Waits until it is dead."""
-        if self.node:
+        """Kills the node at one of its next steps, or after a delay, and waits until it is dead."""
+        if self._node:
             self._steps_left = self._random.randrange(MAX_KILL_DELAY_STEPS)
             delay = self._random.uniform(0, MAX_KILL_DELAY_SECONDS)
             timer = asyncio.get_running_loop().call_later(delay, self._die)
             await self._died.wait()
             timer.cancel()
 
-    def _die(self) -> None:
-        self.log.mark("killed")
-        self.stop()
-        self._died.set()
-
     def stop(self) -> None:
-        """Ends the node. Uncommitted changes of its databases are lost."""
-        for thread in [*HandlerThread.threads.values()]:
-            if thread.node is self.node:
-                thread.kill()
+        """Stops the node immediately. Its uncommitted transactions and unsent output are lost."""
+        if self._node:
+            self._node.kill_handler_threads()
         for database in self._databases:
             database.close()
         self._databases.clear()
         self._inbox.clear()
         self._outbox.clear()
-        self.node = None
+        self._node = None
 
     def pause(self) -> None:
-        """Stops the node's turns. Its clock keeps running."""
+        """Suspends the node's turns. Its clock keeps running."""
         self._is_paused = True
 
     def resume(self) -> None:
-        """Handles the messages and the timers of the pause, in random order."""
+        """Resumes the node. Either its queued messages or its overdue timers may go first."""
         self._is_paused = False
         for turn in self._random.sample([self._handle_inbox, self._run_timers], 2):
             asyncio.get_running_loop().call_soon(turn)
 
-    def set_rate(self, rate: float) -> None:
-        """Changes the rate of the clock, and so the due times of the timers."""
+    def set_clock_rate(self, rate: float) -> None:
         self._clock.set_rate(rate)
-        self._schedule_timer()  # the timer is now due at another time of the run
+        self._schedule_timer()
 
-    def step(self) -> None:
-        """Takes a step within a turn. Raises Killed if the kill strikes now."""
-        if not self.survives_step():
-            raise Killed
-
-    def survives_step(self) -> bool:
-        """Counts a step before it is taken. Returns False if the kill strikes now."""
+    def _survives_step(self) -> bool:
+        """Counts a step. Returns False if a pending kill takes effect before it."""
         self._steps_left -= 1
         return self._steps_left >= 0
+
+    def _step(self) -> None:
+        if not self._survives_step():
+            raise Killed
+
+    def _die(self) -> None:
+        self.log.mark("killed")
+        self.stop()
+        self._died.set()
 
     # Turns
 
     def _handle_inbox(self) -> None:
-        if self.node and self._inbox and not self._is_paused:
+        if self._node and self._inbox and not self._is_paused:
             messages, self._inbox = self._inbox, []
-            self._take_turn(partial(self.node.handle, messages))
+            self._take_turn(partial(self._node.handle, messages))
 
     def _schedule_timer(self) -> None:
-        """Schedules the node's next timer."""
         if self._timer:
             self._timer.cancel()
-        self._due = self.node.due if self.node else NEVER
-        if self._due < NEVER:
-            moment = self._clock.time_of(self._due)
-            self._timer = asyncio.get_running_loop().call_at(moment, self._run_timers)
+        self._timer_due = self._node.due if self._node else NEVER
+        if self._timer_due < NEVER:
+            time = self._clock.time_of(self._timer_due)
+            self._timer = asyncio.get_running_loop().call_at(time, self._run_timers)
 
     def _run_timers(self) -> None:
-        """Runs the timers, unless they are not due because of a rounding or a pause."""
-        self._due = NEVER
-        if not self.node or self._is_paused:
+        self._timer_due = NEVER
+        if not self._node or self._is_paused:
             return
-        if self.node.due > self._clock():
+        if self._node.due > self._clock.read():  # after `resume`, or due to a rounding error
             self._schedule_timer()
         else:
             self._count_event("timer-flood")
-            self._take_turn(self.node.run)
+            self._take_turn(self._node.run)
 
     def _count_event(self, case: str) -> None:
-        """Counts an event of the node. Aborts the run above MAX_EVENTS_PER_SECOND."""
+        """Aborts the run with this `case` if the node exceeds MAX_EVENTS_PER_SECOND."""
         second = int(now())
         if second != self._second:
-            self._events, self._second = 0, second
+            self._second, self._events = second, 0
         self._events += 1
         if self._events > MAX_EVENTS_PER_SECOND:
             raise Aborted("cannot-simulate", self.node_id, case=case, limit=MAX_EVENTS_PER_SECOND)
 
     def _take_turn(self, turn: Callable[[], object]) -> None:
+        """Runs a turn, sends its output, and schedules the node's next timer."""
         try:
-            self._run(turn)
-        except Ended as error:
+            self._run_program(turn)
+        except Exited as error:
             raise Aborted("node-exited", self.node_id, error=str(error)) from error
         except Killed:
             self._die()
             return
-        lines = [line for line in self._outbox if self.survives_step()]
+        lines = [line for line in self._outbox if self._survives_step()]
         self._outbox.clear()
         for line in lines:
             self._on_stdout(line)
-        if not self.survives_step():
+        if not self._survives_step():
             self._die()
-        elif self.node and self.node.due != self._due:  # most turns do not change the next timer
+        elif self._node and self._node.due != self._timer_due:
             self._schedule_timer()
 
-    def _run(self, action: Callable[[], object]) -> None:
-        """Runs the program with its stand-ins in place. Aborts the run after MAX_TURN_SECONDS."""
+    def _run_program(self, action: Callable[[], object]) -> None:
+        """Calls into the user's program. Aborts the run if the call exceeds MAX_TURN_SECONDS."""
         start = REAL_TIME()
         if not is_debugged():
             watchdog.start(MAX_TURN_SECONDS)
         try:
-            with self._stand_ins:
+            with self._program:
                 action()
         except Overdue as error:
-            frames = traceback.extract_tb(error.__traceback__)
-            bench_paths = (node_module.__file__, str(Path(__file__).parents[1]))
-            node_frames = (frame for frame in frames if not frame.filename.startswith(bench_paths))
-            frame = next(node_frames, frames[-1])
+            frame = _first_user_frame(error)
             raise Aborted(
                 "cannot-simulate",
                 self.node_id,
@@ -279,76 +276,103 @@ class SimulatedNode:
         finally:
             watchdog.stop()
 
-    def _breakpoint(self, *args: Any, **options: Any) -> None:
-        """Stands in for sys.breakpointhook. An IDE's hook or $PYTHONBREAKPOINT has priority."""
-        has_ide_hook = REAL_BREAKPOINT_HOOK is not sys.__breakpointhook__
-        if has_ide_hook or "PYTHONBREAKPOINT" in os.environ:
-            REAL_BREAKPOINT_HOOK(*args, **options)
-        else:
-            from workbench.run.debugger import Debugger
-
-            Debugger(os.path.dirname(self._argv[0]), self._peers).set_trace(sys._getframe(1))
+    # The program's I/O
 
     def _connect(self, *args: Any, **options: Any) -> Database:
         database: Database = REAL_CONNECT(*args, **{**options, "factory": Database})
-        database.machine = self
+        database.step = self._step
         self._databases.append(database)
         database.execute("PRAGMA synchronous=OFF")
         return database
 
     def _print(self, line: str) -> None:
-        """Routes a printed line: to stdout before main(), then to stderr, as node.py does."""
-        if self.node and self.node.has_main:
+        """Sends a printed line to stdout before main(), and to stderr after, as node.py does."""
+        if self._node and self._node.has_called_main:
             self._log_stderr(line)
         else:
             self._on_stdout(line.encode(errors="replace"))
 
     def _log_stderr(self, text: str) -> None:
-        """Writes one or more lines to the node's stderr."""
         lines = text.splitlines()
         self.log.write(line.encode(errors="replace") for line in lines)
         for line in lines:
             self._on_stderr(line)
 
 
+def _first_user_frame(error: BaseException) -> traceback.FrameSummary:
+    """Returns the outermost frame of a traceback that is outside node.py and the workbench."""
+    frames = traceback.extract_tb(error.__traceback__)
+    our_paths = (node_module.__file__, str(Path(__file__).parents[1]))
+    return next((frame for frame in frames if not frame.filename.startswith(our_paths)), frames[-1])
+
+
 class LineWriter(io.TextIOBase):
-    """A text file that passes each line to `on_line`, without its line end."""
+    """A text stream that passes each complete line to `on_line`, without its newline."""
 
     def __init__(self, on_line: Callable[[str], object]) -> None:
-        self._on_line, self._unfinished = on_line, ""
+        self._on_line, self._partial_line = on_line, ""
 
     def write(self, text: str) -> int:
-        *lines, self._unfinished = (self._unfinished + text).split("\n")
+        *lines, self._partial_line = (self._partial_line + text).split("\n")
         for line in lines:
             self._on_line(line)
         return len(text)
 
 
 class Database(sqlite3.Connection):
-    """A database that a kill of its node can stop before each statement.
+    """A connection that calls `step()` before each statement, so that a kill can interrupt it.
 
-    It runs with synchronous=OFF, because a kill loses a process's memory, not the system's cache.
+    It never syncs: a kill loses the process's memory, but not the operating system's page cache.
     """
 
-    machine: SimulatedNode
+    step: Callable[[], None]
 
-    def execute(self, sql: str, *words: Any) -> sqlite3.Cursor:
-        self.machine.step()
+    def execute(self, sql: str, *parameters: Any) -> sqlite3.Cursor:
+        self.step()
         if sql.lower().startswith("pragma synchronous") and "=" in sql:
             sql = "PRAGMA synchronous=OFF"
-        return super().execute(sql, *words)
+        return super().execute(sql, *parameters)
 
-    def executemany(self, sql: str, *words: Any) -> sqlite3.Cursor:
-        self.machine.step()
-        return super().executemany(sql, *words)
+    def executemany(self, sql: str, *parameters: Any) -> sqlite3.Cursor:
+        self.step()
+        return super().executemany(sql, *parameters)
 
     def commit(self) -> None:
-        self.machine.step()
+        self.step()
         super().commit()
 
-    def __exit__(self, type: Any, *error: Any) -> Any:
-        if type:
+    def __exit__(self, error_type: Any, *error: Any) -> Any:
+        # The inherited method would bypass the `commit` above.
+        if error_type:
             self.rollback()
         else:
             self.commit()
         return False
+
+
+class Pdb(pdb.Pdb):
+    """The standard debugger, except that its prompt has no time limit and `quit` stops the run."""
+
+    def preloop(self) -> None:
+        watchdog.is_suspended = True
+        super().preloop()
+
+    def postloop(self) -> None:
+        watchdog.is_suspended = False
+
+    def set_quit(self) -> None:
+        # The default raises BdbQuit, which node.py would catch like any error in a handler.
+        sys.breakpointhook = lambda *args, **options: None
+        self.set_continue()
+        asyncio.get_running_loop().call_exception_handler({"exception": Interrupted("pdb")})
+
+
+def _breakpoint(*args: Any, **options: Any) -> None:
+    """Opens pdb on the real terminal, unless an IDE or $PYTHONBREAKPOINT overrides breakpoint()."""
+    if REAL_BREAKPOINT_HOOK is not sys.__breakpointhook__ or "PYTHONBREAKPOINT" in os.environ:
+        REAL_BREAKPOINT_HOOK(*args, **options)
+    else:
+        debugger = Pdb(
+            stdin=sys.__stdin__, stdout=sys.__stdout__, skip=["node", "workbench.*"], nosigint=True
+        )
+        debugger.set_trace(inspect.stack(0)[1].frame)

@@ -1,6 +1,7 @@
-"""node.py's Node without threads, clock, input or output of its own, for simulations and tests.
+"""node.py's Node without I/O, real time or concurrency, for simulations and tests.
 
-Its blocking handlers have real threads, but only one of them runs at a time, while all else waits.
+Blocking handlers still get real threads, but these act as coroutines: control passes explicitly
+between them and the main thread, so only one thread runs at a time.
 """
 
 from __future__ import annotations
@@ -18,26 +19,28 @@ from random import Random
 from typing import Any, NoReturn
 
 from node import Node
-from workbench.clock import ALARM_SECONDS, Overdue, Stop
+from workbench.clock import ALARM_SECONDS, Overdue, Stop, watchdog
 from workbench.model.protocol import Aborted, Message
 
 NEVER = math.inf
-MAX_HANDLER_SECONDS = 3.0  # real time in which a blocking handler must wait or return
+MAX_HANDLER_SECONDS = 3.0  # real time within which a blocking handler must yield or return
+
+_handler_threads: dict[int, HandlerThread] = {}  # those of all nodes, by thread id
 
 
 class Killed(BaseException):
-    """A node is killed during a turn. As a BaseException, no `except Exception` catches it."""
+    """The node was killed during a turn. Its `except Exception` clauses must not catch this."""
 
 
-class Ended(BaseException):
-    """A node has ended by itself."""
+class Exited(BaseException):
+    """The node exited of its own accord, as it does after a fatal error."""
 
 
 class VirtualNode(Node):
-    """A node with a given clock, random generator, `write(line)` and `log(line)`.
+    """A node with an injected clock, random generator, `write(line)` and `log(line)`.
 
-    It has no threads. Its owner drives it: `read` or `handle` for messages, and `run` when its
-    clock shows `due`.
+    Its owner drives it by calling `read` or `handle` for messages, and `run` once the clock reaches
+    `due`. Each of these takes one turn, and raises Exited if the node exits.
     """
 
     def __init__(
@@ -47,82 +50,101 @@ class VirtualNode(Node):
         write: Callable[[bytes], object],
         log: Callable[[str], object],
     ) -> None:
-        self._write_line, self._log_line = write, log
-        self.has_main = False  # whether the program has called main()
-        self.now = clock  # type: ignore[method-assign]  # called often: saves a nested call
+        self._write_line, self._log_line, self._clock = write, log, clock
+        self.has_called_main = False
         super().__init__()
         self.random = rng
         self.lock = nullcontext()  # type: ignore[assignment]  # turns never overlap
 
     def read(self, lines: bytes) -> None:
-        """Takes one turn for these lines. Raises Ended if the node ends."""
+        """Parses and handles lines of input."""
         self._turn(self._receive, lines)
 
     def handle(self, messages: Sequence[Message]) -> None:
-        """Takes one turn for these messages, and owns them. Raises Ended if the node ends."""
-        self._turn(lambda: [*map(self._handle, messages)])
+        """Handles parsed messages. The node may keep or mutate them."""
+        self._turn(lambda: list(map(self._handle, messages)))
 
     def run(self) -> None:
-        """Takes one turn for the timers that are due. Raises Ended if the node ends."""
+        """Runs the timers that are due."""
         self._turn(self._run_due_timers)
 
     @property
     def due(self) -> float:
-        """Time of its next timer, on its clock; NEVER before its init."""
+        """When the next timer is due on the node's clock. NEVER until the node is initialized."""
         return self._next_turn_at() if self._early is None else NEVER
+
+    def defer(self, action: Callable[[], object]) -> None:
+        """Calls `action` at the start of the next turn, which becomes due immediately."""
+        self._deferred.append(action)
+
+    def kill_handler_threads(self) -> None:
+        for thread in list(_handler_threads.values()):
+            if thread.node is self:
+                thread.kill()
+
+    # Node's interface to the operating system
+
+    def now(self) -> float:
+        return self._clock()
 
     def log(self, text: object) -> None:
         self._log_line(str(text))
 
     def main(self) -> None:
-        """Returns at once: the owner drives the node."""
-        self.has_main = True
+        self.has_called_main = True
 
     def _write(self, data: bytes) -> None:
         for line in data.splitlines():
             self._write_line(line)
 
     def _make_queue(self) -> Any:
-        return HandlerThread.threads[threading.get_ident()]
+        return _handler_threads[threading.get_ident()]
 
     def _start_thread(self, action: Callable[[], object]) -> None:
         HandlerThread(self, action)
 
     def _exit(self, error: BaseException) -> NoReturn:
-        if isinstance(error, (KeyboardInterrupt, Stop, Ended, Killed)):  # handled by the owner
+        if isinstance(error, (KeyboardInterrupt, Stop, Exited, Killed)):  # meant for the owner
             raise error
         self.log("".join(traceback.format_exception(error)))
-        raise Ended(f"{type(error).__name__}: {error}") from error
+        raise Exited(f"{type(error).__name__}: {error}") from error
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Returns this thread's event loop, or None if the thread is not part of a run."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
 
 
 class HandlerThread:
-    """The thread of a blocking handler. It runs only in turns of its node, while the run waits."""
+    """The thread of a blocking handler. It runs only inside `step`, while the main thread waits.
 
-    threads: dict[int, HandlerThread] = {}  # noqa: RUF012 (of all nodes, by thread id)
+    With `put` and `get`, it also serves as the queue on which node.sync_rpc waits for its reply.
+    """
 
     def __init__(self, node: VirtualNode, action: Callable[[], object]) -> None:
-        self.node, self._loop, self._replies = node, asyncio._get_running_loop(), list[Any]()
-        self.is_debugged = False  # whether the thread is stopped at a breakpoint
-        self._resumes = SimpleQueue[bool]()  # to the thread: False to run, True to die
-        self._yields = SimpleQueue[BaseException | None]()  # from the thread: its error or None
-        _thread.start_new_thread(self._run, (action,))  # threading.Thread is refused
+        self.node, self._loop = node, running_loop()
+        self._replies: list[Message] = []
+        self._resumes = SimpleQueue[bool]()  # to the thread: whether it has been killed
+        self._yields = SimpleQueue[BaseException | None]()  # from the thread: its error, if any
+        _thread.start_new_thread(self._run, (action,))  # threading.Thread is patched to fail
         self.wake()
 
     def wake(self) -> None:
-        """Lets the thread run in the node's next turn, until it waits again or ends."""
-        self.node._deferred.append(self.step)
-
-    def wait(self) -> None:
-        """Called on the thread itself: waits for `wake`."""
-        self._yields.put(None)
-        if self._resumes.get():
-            raise Killed
+        """Schedules the thread to run in the node's next turn."""
+        self.node.defer(self.step)
 
     def kill(self) -> None:
         self._resumes.put(True)
 
+    def put(self, reply: Message) -> None:
+        self._replies.append(reply)
+        self.wake()
+
     def step(self) -> None:
-        """Called on the main thread: runs the handler until it waits again or ends."""
+        """Runs the handler until it yields or returns. Call this on the main thread."""
         self._resumes.put(False)
         try:
             error = self._wait_for_yield()
@@ -132,44 +154,47 @@ class HandlerThread:
             raise error
 
     def _wait_for_yield(self) -> BaseException | None:
-        """Raises Overdue after MAX_HANDLER_SECONDS, also where there is no watchdog.
+        """Raises Overdue after MAX_HANDLER_SECONDS, even if the watchdog is not running.
 
-        It counts short waits, so the time in which this process is stopped counts as only one.
+        Counts short waits instead of reading a clock, to ignore time spent suspended by Ctrl-Z.
         """
         waits = 0
         while waits * ALARM_SECONDS < MAX_HANDLER_SECONDS:
             try:
                 return self._yields.get(timeout=ALARM_SECONDS)
             except Empty:
-                waits = 0 if self.is_debugged else waits + 1
+                waits = 0 if watchdog.is_suspended else waits + 1
         raise Overdue
 
-    def put(self, reply: Any) -> None:
-        """Takes the reply for which node.sync_rpc waits in `get`."""
-        self._replies.append(reply)
-        self.wake()
+    # These methods run on the handler's thread.
 
-    def get(self) -> Any:
+    def wait(self) -> None:
+        """Yields to the main thread until the next `step`."""
+        self._yields.put(None)
+        if self._resumes.get():
+            raise Killed
+
+    def get(self) -> Message:
         while not self._replies:
             self.wait()
         return self._replies.pop()
 
     def _run(self, action: Callable[[], object]) -> None:
-        self.threads[threading.get_ident()] = self
-        asyncio._set_running_loop(self._loop)  # so that the handler can read the clock
+        _handler_threads[threading.get_ident()] = self
+        asyncio._set_running_loop(self._loop)  # lets the handler read the virtual clock
         error = None
         try:
             if not self._resumes.get():
                 action()
-        except BaseException as caught:  # also Killed
+        except BaseException as caught:
             error = caught
-        del self.threads[threading.get_ident()]
+        del _handler_threads[threading.get_ident()]
         self._yields.put(error)
 
 
 def sleep(seconds: float) -> None:
-    """Stands in for time.sleep."""
-    thread = HandlerThread.threads.get(threading.get_ident())
+    """Replaces time.sleep. Raises Aborted outside a blocking handler."""
+    thread = _handler_threads.get(threading.get_ident())
     if not thread:
         raise Aborted("cannot-simulate", case="sleep", seconds=float(seconds))
     timer = thread.node.after(seconds, thread.wake)
@@ -178,36 +203,37 @@ def sleep(seconds: float) -> None:
 
 
 class Lock:
-    """Stands in for a lock of threading. A blocking handler yields while it waits for the lock.
+    """Replaces threading.Lock and RLock. A blocking handler yields while it waits for the lock.
 
-    Other handlers cannot wait. If one of them needs the lock, the holder's time.sleep ends early.
+    Other handlers cannot yield. If one of them needs the lock, it runs the holder until the lock is
+    released, which cuts short any time.sleep that the holder is in.
     """
 
-    def __init__(self, make: Callable[[], Any] = threading.Lock) -> None:
-        self._lock, self._waiting = make(), deque[HandlerThread]()
-        self._holder: HandlerThread | None = None  # None if the last holder was no blocking handler
+    def __init__(self, create_lock: Callable[[], Any] = threading.Lock) -> None:
+        self._lock = create_lock()
+        self._waiters = deque[HandlerThread]()
+        self._holder: HandlerThread | None = None  # the last holder, if it was a blocking handler
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._lock, name)
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        thread = HandlerThread.threads.get(threading.get_ident())
+        thread = _handler_threads.get(threading.get_ident())
         while not self._lock.acquire(False):
-            involves_handler_thread = thread or self._holder
-            if not blocking or not involves_handler_thread:
-                return bool(self._lock.acquire(blocking, timeout))
-            if thread:
-                self._waiting.append(thread)
+            if blocking and thread:
+                self._waiters.append(thread)
                 thread.wait()
-            elif self._holder:  # a handler that is not blocking cannot wait
+            elif blocking and self._holder:
                 self._holder.step()
+            else:
+                return bool(self._lock.acquire(blocking, timeout))
         self._holder = thread
         return True
 
     def release(self) -> None:
         self._lock.release()
-        if self._waiting:
-            self._waiting.popleft().wake()
+        if self._waiters:
+            self._waiters.popleft().wake()
 
     def __enter__(self) -> bool:
         return self.acquire()

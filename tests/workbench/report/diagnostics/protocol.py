@@ -11,7 +11,7 @@ from workbench.store.tracebacks import NODE_PY
 ONE_PER_LINE = "Print one message per line on stdout, and everything else on stderr."
 USE_TIMERS = (
     'Use node.after or node.every for delayed work, and @node.on("type", blocking=True) for a '
-    "handler that waits. Or run without --simulate."
+    "handler that needs to wait. Alternatively, run without --simulate."
 )
 CRLF_HINT = (
     "The #! line ends in CRLF, so the CR becomes part of the interpreter's name. Convert the line "
@@ -19,20 +19,19 @@ CRLF_HINT = (
 )
 FIELD_TYPES = {"src": "a string", "dest": "a string", "body": "an object", "id": "an integer"}
 
-# Hints for common mistakes, by code and by a pattern in the finding's "output". The first match
-# replaces the hint of the template.
+# Hints for common mistakes, keyed by finding code and then by a regex that is matched against the
+# node's output. The first match overrides the template's hint.
 OUTPUT_HINTS: dict[Code, dict[str, str]] = {
     "invalid-json": {
         r"^\s*\{'": "JSON requires double quotes. In Python, print json.dumps(message).",
-        r"^\s*\ufeff": "Remove the byte order mark. In Python, use utf-8 instead of utf-8-sig.",
-        r"^\s*\d{4}[/-]\d\d[/-]\d\d\b": "Write log lines to stderr.",
+        r"^\s*\ufeff": "Remove the byte order mark at the start of the line.",
     },
     "node-exited": {
-        r"(?m)bufio.Scanner: token too long$": "Go's bufio.Scanner, which Maelstrom's Go library "
-        "uses, cannot read lines longer than 64 KB. Send smaller messages.",
         r"(?m)No module named 'node'$": "Set PYTHONPATH={node_py.parent:shell}, or link node.py "
         "next to the program:\nln -s {node_py:shell} {program_dir:shell}",
         r"env: .*(\r|\\r)": CRLF_HINT,
+        r"No such file or directory|Unable to access jarfile|Cannot find module": "As in "
+        "Maelstrom, nodes run in the system's temporary directory. Use absolute paths.",
     },
     "cannot-start": {r"^#!.*\r\n": CRLF_HINT},
 }
@@ -48,8 +47,7 @@ TEMPLATES: dict[Code, Template] = {
             "not-a-message": case("{node} printed a line on stdout that is not a JSON object"),
             "empty-line": case(
                 "{node} printed an empty line on stdout",
-                "Look for a bare print() or a second newline after a message. With npm, use "
-                "--silent; with PHP, set display_errors=stderr.",
+                "Look for a bare print(), or a second newline after a message.",
             ),
             "truncated": case(
                 "{node} printed a line on stdout that ends in the middle of a JSON value",
@@ -61,7 +59,8 @@ TEMPLATES: dict[Code, Template] = {
             ),
             "not-finite": case(
                 "{node} printed {number} on stdout, which is not a finite JSON number",
-                "Where the workload expects a value from the request, return it unchanged.",
+                "JSON cannot represent NaN or infinity. Look for an overflow or a failed "
+                "conversion.",
             ),
         },
     ),
@@ -72,8 +71,8 @@ TEMPLATES: dict[Code, Template] = {
             "not-an-object": case("{node} sent a message that is not a JSON object"),
             "missing-fields": case(
                 "{node} sent a message without {fields:names}",
-                '<Rename "{spelling}" to "{fields[0]}". >'
-                '<{has_type}"type" and "in_reply_to" belong in the body.>',
+                'A message needs "src", "dest" and "body", in lowercase. "type" and "in_reply_to" '
+                "belong in the body.",
             ),
             "field-type": case('{node} sent a message whose "{field}" is {value}, not {required}'),
             "extra-fields": case(
@@ -85,7 +84,7 @@ TEMPLATES: dict[Code, Template] = {
             ),
             "unknown-recipient": case(
                 "{node} sent a reply to {value}, which is neither a node nor a client",
-                'Send a reply to the "src" of its request.',
+                'Address each reply to the "src" of the request.',
             ),
             "too-deep": case("{node} sent a message nested more than {limit} levels deep"),
         },
@@ -109,7 +108,7 @@ TEMPLATES: dict[Code, Template] = {
             ),
             "init": case(
                 "{node} sent a message to {client}, which had disconnected after init",
-                'Send a reply to the "src" of its request.',
+                'Address each reply to the "src" of the request.',
             ),
         },
     ),
@@ -147,7 +146,7 @@ TEMPLATES: dict[Code, Template] = {
     "wrong-source": Template(
         "Wrong sender",
         "{node} sent a message as {src}, which can bypass network latency and partitions",
-        'Set "src" to "{node}"<{is_swapped} and "dest" to the sender of the request>.',
+        'Set "src" to "{node}". In a reply, set "dest" to the "src" of the request.',
         "{output}",
     ),
     "duplicate-init-ok": Template(
@@ -158,7 +157,7 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "late-reply-after-pause": Template(
         "Late reply after a pause",
-        "{node} had been paused, and replied to {client} after it had disconnected",
+        "{node} was paused, and later replied to {client}, which had already disconnected",
         "The workbench allows this. Maelstrom ignores the node for the rest of the run, so its "
         "verdict may differ.",
     ),
@@ -166,9 +165,7 @@ TEMPLATES: dict[Code, Template] = {
     "node-exited": Template(
         "{node} exited< with status {status}>< on {signal}>",
         "<{error}>< at {location}>",
-        "<{is_clean}A node must keep running until it is killed. With node.py, call node.main().\n>"
-        "<{file} is in {folder}, but nodes run in {cwd}, as they do in Maelstrom. Use absolute "
-        "paths, or first cd {folder:shell}>",
+        "<{is_clean}A node must keep running until it is killed. With node.py, call node.main().>",
         cases={
             "stderr": case("its last lines on stderr were", quote="{output}"),
             "silent": case("it wrote nothing to stderr"),
@@ -185,10 +182,9 @@ TEMPLATES: dict[Code, Template] = {
         cases={
             "no-interpreter": case("its interpreter or dynamic loader does not exist"),
             "no-shebang": case(
-                "it is not a binary for this machine, and does not begin with #!",
-                "Begin a script with a line such as #!/usr/bin/env {interpreter}, with no byte "
-                "order mark before it. For a compiled language, pass the binary, or a shell script "
-                "that runs it with exec.",
+                "it is not a binary for this machine, and has no #! line",
+                "Start a script with a line such as #!/usr/bin/env {interpreter}. For a compiled "
+                "language, pass the binary, or a shell script that runs it with exec.",
             ),
             "no-constant": case("--constants sets {names:and}, which the program does not define"),
         },
@@ -215,8 +211,8 @@ TEMPLATES: dict[Code, Template] = {
             ),
             "slow-handler": case(
                 "{function} at {location} did not return within {seconds:.1f} s",
-                "While a handler runs, the node receives no messages and its clock stands still. "
-                'Register a handler that waits with @node.on("type", blocking=True).',
+                "While a handler runs, virtual time stands still and no messages arrive. "
+                'If it needs to wait, register it with @node.on("type", blocking=True).',
             ),
             "blocked-handler": case(
                 "a blocking handler loops forever, or waits for something other than "
@@ -235,10 +231,10 @@ TEMPLATES: dict[Code, Template] = {
         extra=lambda fields: {"subject": fields.fill("<{node}><{program}>") or "the node"},
     ),
     "unknown-operation": Template(
-        "Invalid --operations", "{workload} has no operation {operation}"
+        "Invalid --operations", "{operation} is not a valid operation for {workload}"
     ),
     "write-failed": Template("Cannot write to {file}", "{error}"),
-    "deadlock": Template("Deadlock", "all tasks in the simulation are waiting for each other"),
+    "deadlock": Template("Deadlock", "every task in the simulation is blocked"),
     "checker-bug": Template("Bug in the workbench", "checking Raft's invariants raised {error}"),
     "interrupted": Template(
         cases={
