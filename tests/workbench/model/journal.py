@@ -26,7 +26,6 @@ from workbench.model.protocol import Body, Message
 MAX_MESSAGES_KEPT = 200_000  # half from the start of the run, half from its end
 MAX_BODY_CHARS = 1_000  # longer bodies are truncated in messages.jsonl
 BODY_MEMORY_BUDGET = 20_000_000  # characters; once exceeded, bodies are truncated in memory too
-PROTOCOL_FIELDS = ("type", "msg_id", "in_reply_to")
 # Shared, because json.dumps would build a new encoder for every message.
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
 _ID_FIELD = re.compile(r', "(msg_id|in_reply_to)": \d+|"(msg_id|in_reply_to)": \d+(, )?')
@@ -35,20 +34,6 @@ _ID_FIELD = re.compile(r', "(msg_id|in_reply_to)": \d+|"(msg_id|in_reply_to)": \
 def show_json(value: Any) -> str:
     """Formats a message, or part of one, as JSON that is short enough to quote."""
     return shorten(_encode(value))
-
-
-def format_body(body: Body) -> str:
-    """Formats a body for traces and diagrams, without its ids: `write key=0 value=3`.
-
-    A field name that the type already implies is omitted: `echo "hi"`, `error 20`.
-    """
-    type = str(body.get("type", "(no type)"))
-    parts = [type]
-    for name, value in body.items():
-        if name not in PROTOCOL_FIELDS:
-            text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
-            parts.append(text if type.startswith((name, "error")) else f"{name}={text}")
-    return " ".join(parts)
 
 
 def mask_numbers(text: str) -> str:
