@@ -1,4 +1,4 @@
-"""The checkers find each anomaly in a small history. test_linearizable.py has more on lin-kv."""
+"""The checkers report each anomaly in a minimal history. See also test_linearizable.py."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from test_workbench.support.anomalies import (
 )
 from test_workbench.support.diagnostics import record_of
 from test_workbench.support.findings import codes, find
-from workbench.model.history import HistoryError
+from workbench.model import edn
+from workbench.model.history import HistoryError, Op
 from workbench.model.options import Settings
 from workbench.model.verdict import Verdict, reason, warning
 from workbench.report.drawing import file_text
@@ -58,8 +59,8 @@ def test_malformed_history_is_rejected(workload: str, text: str, problem: str) -
 
 
 def test_verdict_keeps_one_example_of_each_kind() -> None:
-    many = [make("internal", values=[n]) for n in range(9) for make in (reason, warning)]
-    examples = Verdict.of(False, {}, many).findings
+    findings = [make("internal", values=[n]) for n in range(9) for make in (reason, warning)]
+    examples = Verdict.of(False, {}, findings).findings
     assert [(each.severity, each.values, each.count) for each in examples] == [
         ("reason", [0], 9),
         ("warning", [0], 9),
@@ -67,7 +68,7 @@ def test_verdict_keeps_one_example_of_each_kind() -> None:
 
 
 def test_duplicate_messages_suppress_ordering_errors() -> None:
-    """The offsets of these sends are one too high. The polls show the log as it is."""
+    """The sends report offsets that are too high by one; the polls return the true ones."""
     polls = polled(1, "[0 10]"), polled(1, "[1 11]", "[2 12]")
     ops = history(one_by_one(sent(1, 10), sent(2, 11), sent(3, 12), *polls))
     verdict = check_history("kafka", ops)
@@ -76,14 +77,14 @@ def test_duplicate_messages_suppress_ordering_errors() -> None:
 
 
 def test_missing_data_is_ignored_if_the_run_stopped_early() -> None:
-    """Later polls could have shown message 12, and no element of a set is known to be missing."""
+    """The final reads might still have returned kafka's message 12, and the set's element 1."""
     ops = history(one_by_one(*LOG, sent(0, 13), polled(1, "[0 10]", "[1 11]")))
     assert {"inconsistent-offsets", "unseen"} <= {*check_history("kafka", ops).anomalies}
-    verdict = check_history("kafka", ops, cut_short=True)
+    verdict = check_history("kafka", ops, stopped_early=True)
     assert verdict.valid is False and verdict.reasons[0].code == "inconsistent-offsets"
     assert "unseen" not in codes(verdict.reasons)
     added = history(one_by_one("0 add 1", "1 read []"))
-    verdict = check_history("g-set", added, cut_short=True)
+    verdict = check_history("g-set", added, stopped_early=True)
     assert verdict.valid is None and find(verdict.reasons, "inconclusive", case="stopped-early")
 
 
@@ -102,10 +103,14 @@ def test_internal_anomaly_is_a_warning_if_the_model_allows_it() -> None:
 
 
 def test_a_transaction_without_an_invocation_may_have_begun_at_any_time() -> None:
-    late = "0 ok txn [[:append 1 1]]\n1 ok txn [[:append 1 2]]\n2 ok txn [[:r 1 [2 1]]]\n"
-    assert check_history("txn-list-append", history(late)).valid
-    later = one_by_one("0 txn [[:append 1 1]]", "1 txn [[:append 1 2]]", "2 txn [[:r 1 [2 1]]]")
-    assert check_history("txn-list-append", history(later)).valid is False
+    completions_only = (
+        "0 ok txn [[:append 1 1]]\n1 ok txn [[:append 1 2]]\n2 ok txn [[:r 1 [2 1]]]\n"
+    )
+    assert check_history("txn-list-append", history(completions_only)).valid
+    sequential = one_by_one(
+        "0 txn [[:append 1 1]]", "1 txn [[:append 1 2]]", "2 txn [[:r 1 [2 1]]]"
+    )
+    assert check_history("txn-list-append", history(sequential)).valid is False
 
 
 @pytest.mark.parametrize(
@@ -127,16 +132,23 @@ def test_counter_reads_are_bounded_by_earlier_adds(
 
 
 @pytest.mark.parametrize(("outcome", "sums"), [("ok", [7]), ("fail", [2]), ("info", [2, 7])])
-def test_the_outcome_of_an_add_says_whether_it_counts(outcome: str, sums: list[int]) -> None:
+def test_the_outcome_of_an_add_decides_whether_it_counts(outcome: str, sums: list[int]) -> None:
     adds = one_by_one("0 add 2") + f"0 invoke add 5\n0 {outcome} add 5\n"
     reads = {value: history(adds + one_by_one(f"1 read {value}")) for value in range(9)}
     assert [value for value in reads if check_history("g-counter", reads[value]).valid] == sums
 
 
-def test_an_echo_may_stay_without_an_answer() -> None:
-    unanswered = "0 invoke echo 1\n0 info echo 1\n"
-    assert check_history("echo", history(unanswered + one_by_one("1 echo 2"))).valid
+def test_echo_tolerates_timeouts_but_not_definite_errors() -> None:
+    timed_out = "0 invoke echo 1\n0 info echo 1\n"
+    assert check_history("echo", history(timed_out + one_by_one("1 echo 2"))).valid
     assert check_history("echo", history(failed("echo 1"))).valid is False
+
+
+def test_echo_compares_the_payload_inside_the_reply() -> None:
+    reply = edn.keyed({"echo": "x", "type": "echo_ok", "in_reply_to": 1})
+    ops = [Op(0, "invoke", "echo", "x", 0, 0), Op(0, "ok", "echo", reply, 0, 1)]
+    assert check_history("echo", ops).valid
+    assert check_history("echo", [Op(0, "invoke", "echo", "y", 0, 0), ops[1]]).valid is False
 
 
 @pytest.mark.parametrize("changed", ['"1" "2"', "1.0 2.0"])
@@ -160,7 +172,7 @@ def test_elements_that_changed_type_are_not_reported_as_lost(changed: str) -> No
         "0 ok txn [[:w 5 1]]\n1 ok txn [[:r 5 nil]]\n",
     ],
 )
-def test_possible_reads_of_registers_cause_no_warning(text: str) -> None:
+def test_legal_register_reads_cause_no_warning(text: str) -> None:
     assert check_history("txn-rw-register", history(text)).warnings == []
 
 

@@ -1,4 +1,4 @@
-"""The checker of lin-kv against brute force, recorded histories, and the rules of its docstring."""
+"""Tests the linearizability checker against brute force, etcd histories and its own rules."""
 
 from __future__ import annotations
 
@@ -17,10 +17,9 @@ from test_workbench.support.findings import find, matches
 from workbench.checkers.linearizable import (
     Assumptions,
     Register,
-    Rule,
+    Transition,
     analyse,
     check,
-    first_values,
 )
 from workbench.model.edn import Keyword, dumps
 from workbench.model.history import HistoryError, Op
@@ -32,7 +31,7 @@ ETCD = Path(__file__).resolve().parents[4] / "shared" / "histories"
 
 
 def history(*lines: str) -> list[Op]:
-    """Events from lines like `0 invoke write 4`, `0 ok write 4`, `1 fail cas 2,3 22`."""
+    """Parses lines such as `0 invoke write 4`, `0 ok write 4`, `1 fail cas 2,3 22`."""
     events = []
     for index, line in enumerate(lines):
         process, type, f, text, *error = line.split()
@@ -43,11 +42,11 @@ def history(*lines: str) -> list[Op]:
     return events
 
 
-def simulated(rng: random.Random, count: int, threads: int, unknown: float = 0) -> list[Op]:
-    """Makes a linearizable history of a register.
+def random_history(rng: random.Random, count: int, threads: int, unknown: float = 0) -> list[Op]:
+    """Generates a linearizable history of one register.
 
-    An operation takes effect at a random moment before its completion. With the probability
-    `unknown` it ends without an answer, before or after its effect.
+    Each operation takes effect at a random time before it completes. With probability `unknown`,
+    it times out instead, either before or after taking effect.
     """
     state: int | None = None
     processes = [*range(threads)]
@@ -81,51 +80,53 @@ def simulated(rng: random.Random, count: int, threads: int, unknown: float = 0) 
     return ops
 
 
-def spoilt(rng: random.Random, ops: list[Op]) -> list[Op]:
-    """Changes the result of a read, if there is one."""
+def corrupt_a_read(rng: random.Random, ops: list[Op]) -> list[Op]:
+    """Gives one read, if there is any, a random result."""
     reads = [op for op in ops if (op.type, op.f) == ("ok", "read")]
     victim = rng.choice(reads) if reads else None
     return [replace(op, value=rng.randrange(3)) if op is victim else op for op in ops]
 
 
 def brute_force(ops: list[Op]) -> bool:
-    """Tries every order of every choice of unknown operations."""
+    """Tries every order of the operations, with every subset of the pending ones."""
     register = Register(ops)
     choices = (
         chosen
-        for count in range(len(register.unknown) + 1)
-        for chosen in itertools.combinations(register.unknown, count)
+        for count in range(len(register.pending) + 1)
+        for chosen in itertools.combinations(register.pending, count)
     )
     return any(
         any(map(is_legal, itertools.permutations([*register.known, *chosen]))) for chosen in choices
     )
 
 
-def is_legal(order: Iterable[Rule]) -> bool:
-    """Tells whether an order respects real time and the register."""
+def is_legal(order: Iterable[Transition]) -> bool:
+    """Whether an order respects both real time and the register's semantics."""
     state, latest_start = 0, -1
-    for rule in order:
-        end = rule.operation.end_index
-        if (end is not None and end < latest_start) or not rule.allows(state):
+    for transition in order:
+        end = transition.operation.end_index
+        if (end is not None and end < latest_start) or not transition.allows(state):
             return False
-        latest_start = max(latest_start, rule.operation.start_index)
-        state = state if rule.next_state is None else rule.next_state
+        latest_start = max(latest_start, transition.operation.start_index)
+        state = state if transition.next_state is None else transition.next_state
     return True
 
 
 def test_agrees_with_brute_force_on_2000_small_histories() -> None:
     rng = random.Random(7)
-    seen: Counter[bool] = Counter()
+    verdicts: Counter[bool] = Counter()
     for _ in range(2000):
-        ops = spoilt(rng, simulated(rng, rng.randint(3, 6), rng.randint(2, 4), unknown=0.1))
+        ops = corrupt_a_read(
+            rng, random_history(rng, rng.randint(3, 6), rng.randint(2, 4), unknown=0.1)
+        )
         expected = brute_force(ops)
         assert analyse(ops).valid is expected, ops
-        seen[expected] += 1
-    assert min(seen[True], seen[False]) > 300
+        verdicts[expected] += 1
+    assert min(verdicts[True], verdicts[False]) > 300
 
 
-@pytest.mark.skipif(not ETCD.is_dir(), reason="the recorded logs of etcd are not in ../shared")
-def test_agrees_with_the_verdicts_on_recorded_histories() -> None:
+@pytest.mark.skipif(not ETCD.is_dir(), reason="the etcd histories are not available")
+def test_agrees_with_known_verdicts_on_etcd_histories() -> None:
     with (ETCD / "verdicts.csv").open() as rows:
         for row in csv.DictReader(rows):
             ops = read_history(ETCD / row["file"])
@@ -133,17 +134,19 @@ def test_agrees_with_the_verdicts_on_recorded_histories() -> None:
             assert verdict.valid is (row["linearizable"] == "true"), row["file"]
 
 
-def test_judges_5000_operations_of_which_some_are_unknown() -> None:
-    ops = simulated(random.Random(1), 5_000, 10, unknown=0.0005)
+def test_checks_5000_operations_including_timeouts() -> None:
+    ops = random_history(random.Random(1), 5_000, 10, unknown=0.0005)
     assert any(op.type == "info" for op in ops)
     assert analyse(ops).valid is True
-    late = history("99 invoke write 7", "99 ok write 7", "98 invoke read nil", "98 ok read 8")
-    moved = [replace(op, index=len(ops) + op.index) for op in late]
-    assert analyse(ops + moved).valid is False
+    bad_read = history("99 invoke write 7", "99 ok write 7", "98 invoke read nil", "98 ok read 8")
+    appended = [replace(op, index=len(ops) + op.index) for op in bad_read]
+    assert analyse(ops + appended).valid is False
 
 
 WROTE_NULL = ["0 invoke write nil", "0 ok write nil"]
 WROTE_1 = ["0 invoke write 1", "0 ok write 1"]
+READ_1 = ["2 invoke read nil", "2 ok read 1"]
+READ_2 = ["2 invoke read nil", "2 ok read 2"]
 
 
 @pytest.mark.parametrize(
@@ -158,74 +161,44 @@ WROTE_1 = ["0 invoke write 1", "0 ok write 1"]
         (False, [*WROTE_1, "1 invoke cas 1,3", "1 fail cas 1,3 22"]),
         (True, [*WROTE_1, "1 invoke cas 1,3", "1 fail cas 1,3"]),
         (True, [*WROTE_1, "1 invoke cas 1,3", "1 fail cas 1,3 11"]),
-        (
-            False,
-            [*WROTE_1, "1 invoke write 2", "1 fail write 2 11", "2 invoke read nil", "2 ok read 2"],
-        ),
-        (
-            True,
-            [
-                *WROTE_1,
-                "1 invoke write 2",
-                "1 info write 2",
-                "2 invoke read nil",
-                "2 ok read 1",
-                "2 invoke read nil",
-                "2 ok read 2",
-            ],
-        ),
-        (
-            False,
-            [
-                *WROTE_1,
-                "1 invoke write 2",
-                "1 info write 2",
-                "2 invoke read nil",
-                "2 ok read 2",
-                "2 invoke read nil",
-                "2 ok read 1",
-            ],
-        ),
-        (True, [*WROTE_1, "1 invoke write 2", "2 invoke read nil", "2 ok read 2"]),
-        # null is a value to error 20, while a read of nil may mean that there is none.
+        (False, [*WROTE_1, "1 invoke write 2", "1 fail write 2 11", *READ_2]),
+        (True, [*WROTE_1, "1 invoke write 2", "1 info write 2", *READ_1, *READ_2]),
+        (False, [*WROTE_1, "1 invoke write 2", "1 info write 2", *READ_2, *READ_1]),
+        (True, [*WROTE_1, "1 invoke write 2", *READ_2]),
+        # A stored null contradicts error 20, but is consistent with a read of nil.
         (False, [*WROTE_NULL, "1 invoke read nil", "1 fail read nil 20"]),
         (True, [*WROTE_NULL, "1 invoke read nil", "1 ok read nil"]),
         (True, [*WROTE_NULL, "1 invoke cas nil,2", "1 ok cas nil,2"]),
         (False, [*WROTE_1, "1 invoke read nil", "1 ok read nil"]),
-        # An operation that is pending all the time takes effect once.
+        # A long-running write takes effect only once.
         (
             False,
             [
                 "0 invoke write 1",
                 "1 invoke write 2",
-                "2 invoke read nil",
-                "2 ok read 1",
-                "2 invoke read nil",
-                "2 ok read 2",
-                "2 invoke read nil",
-                "2 ok read 1",
+                *READ_1,
+                *READ_2,
+                *READ_1,
                 "0 ok write 1",
                 "1 ok write 2",
             ],
         ),
-        # An error that does not fit the operation says no more than any other.
+        # Error 22 proves nothing about a read or a write.
         (True, [*WROTE_1, "1 invoke read nil", "1 fail read nil 22"]),
         (True, [*WROTE_1, "1 invoke write 1", "1 fail write 1 22"]),
     ],
 )
-def test_each_completion_says_something(valid: bool, lines: list[str]) -> None:
+def test_what_each_kind_of_completion_proves(valid: bool, lines: list[str]) -> None:
     assert analyse(history(*lines)).valid is valid
 
 
 def test_read_is_called_stale_only_if_its_value_was_definitely_replaced() -> None:
-    read_1 = ["2 invoke read nil", "2 ok read 1"]
     wrote_2 = ["1 invoke write 2", "1 ok write 2"]
-    assert matches(analyse(history(*WROTE_1, *wrote_2, *read_1)).finding, "stale-read")
-    never_written = history(*wrote_2, *read_1)
-    written_later = history(*wrote_2, *read_1, *WROTE_1)
+    assert matches(analyse(history(*WROTE_1, *wrote_2, *READ_1)).finding, "stale-read")
+    never_written = history(*wrote_2, *READ_1)
+    written_later = history(*wrote_2, *READ_1, *WROTE_1)
     # The writes are concurrent, and only another read shows that 2 came last.
-    read_2 = ["3 invoke read nil", "3 ok read 2"]
-    concurrent = history(WROTE_1[0], *wrote_2, WROTE_1[1], *read_2, *read_1)
+    concurrent = history(WROTE_1[0], *wrote_2, WROTE_1[1], *READ_2, *READ_1)
     for ops in never_written, written_later, concurrent:
         assert matches(analyse(ops).finding, "non-linearizable")
 
@@ -273,7 +246,7 @@ def test_results_have_the_final_configuration_of_each_key() -> None:
     )
 
 
-def test_a_cas_that_failed_without_an_error_may_mean_a_mismatch() -> None:
+def test_a_cas_that_failed_without_an_error_can_be_treated_as_a_mismatch() -> None:
     ops = history(*WROTE_1, "1 invoke cas 1,3", "1 fail cas 1,3")
     assert check(ops, assumptions=Assumptions(failed_cas=CAS_MISMATCH)).valid is False
 
@@ -283,20 +256,6 @@ def test_a_register_may_start_with_a_value() -> None:
     assert analyse(read_0, assumptions=Assumptions(0)).valid is True
     assert analyse(read_0, assumptions=Assumptions(False)).valid is False
     assert analyse(read_0, assumptions=Assumptions(1)).valid is False
-
-
-def test_first_values_are_those_that_no_write_can_have_brought() -> None:
-    ops = history(
-        "0 invoke read nil",
-        "0 ok read 3",
-        "1 invoke cas 4,5",
-        "2 invoke read nil",
-        "1 ok cas 4,5",
-        "2 ok read 6",
-        "3 invoke read nil",
-        "3 ok read 7",
-    )
-    assert first_values(ops) == [3, 4, 6]
 
 
 @pytest.mark.parametrize(
@@ -309,12 +268,12 @@ def test_first_values_are_those_that_no_write_can_have_brought() -> None:
         ({"code": 20}, True),
     ],
 )
-def test_errors_are_known_by_name_and_by_code(error: object, valid: bool) -> None:
+def test_errors_are_recognized_by_name_and_by_code(error: object, valid: bool) -> None:
     ops = history(*WROTE_1, "1 invoke read nil")
     assert analyse([*ops, Op(1, "fail", "read", None, 3, 3, error)]).valid is valid
 
 
-def test_keys_are_checked_independently_and_invalid_ones_are_drawn() -> None:
+def test_keys_are_checked_independently_and_invalid_ones_get_a_diagram() -> None:
     good = history(*WROTE_1, "1 invoke read nil", "1 ok read 1")
     bad = history(*WROTE_1, "1 invoke read nil", "1 ok read 3")
     ops = [
@@ -330,15 +289,18 @@ def test_keys_are_checked_independently_and_invalid_ones_are_drawn() -> None:
 
 
 @pytest.mark.parametrize(("count", "budget"), [(100, 10), (2000, 20_000)])
-def test_a_search_beyond_its_budget_is_unknown(count: int, budget: int) -> None:
-    begun = [Op(n, "invoke", "write", n, 0, n) for n in range(count)]
-    ended = [Op(n, "ok", "write", n, 0, count + n) for n in range(count)]
-    late = [Op(0, "invoke", "read", None, 0, 2 * count), Op(0, "ok", "read", -1, 0, 2 * count + 1)]
-    verdict = check([*begun, *ended, *late], budget)
+def test_exceeding_the_budget_gives_an_unknown_verdict(count: int, budget: int) -> None:
+    invocations = [Op(n, "invoke", "write", n, 0, n) for n in range(count)]
+    completions = [Op(n, "ok", "write", n, 0, count + n) for n in range(count)]
+    bad_read = [
+        Op(0, "invoke", "read", None, 0, 2 * count),
+        Op(0, "ok", "read", -1, 0, 2 * count + 1),
+    ]
+    verdict = check([*invocations, *completions, *bad_read], budget)
     assert verdict.valid is None
     find(verdict.reasons, "inconclusive", case="over-budget", budget=budget)
 
 
-def test_an_operation_of_another_workload_is_no_register() -> None:
+def test_operations_of_other_workloads_are_rejected() -> None:
     with pytest.raises(HistoryError, match="cannot check :echo"):
         check(history("0 invoke echo 1"))

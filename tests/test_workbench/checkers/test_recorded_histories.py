@@ -1,4 +1,7 @@
-"""The checkers agree with those of the real Maelstrom, in each column of their verdicts."""
+"""The checkers agree with Maelstrom's on recorded histories.
+
+testdata/histories/README.md describes the files and their columns.
+"""
 
 from __future__ import annotations
 
@@ -23,26 +26,30 @@ from workbench.workloads import check_history
 
 HISTORIES = Path(__file__).parents[1] / "testdata" / "histories"
 WORKLOADS = sorted(path.name.removesuffix(".csv.gz") for path in HISTORIES.glob("*.csv.gz"))
-FAULTS = ("duplicated", "errors", "lost", "never-read", "stale")  # lists of them in the results
+ANOMALY_LISTS = ("duplicated", "errors", "lost", "never-read", "stale")  # keys of the results
 
 
 def anomalies(results: Results) -> str:
     named = get(results, "anomaly-types") or get(results, "error-types")
-    return words(named) if named else " ".join(fault for fault in FAULTS if get(results, fault))
+    return (
+        sorted_names(named)
+        if named
+        else " ".join(name for name in ANOMALY_LISTS if get(results, name))
+    )
 
 
-def words(values: Any) -> str:
+def sorted_names(values: Any) -> str:
     return " ".join(sorted(dumps(value).removeprefix(":") for value in values or ()))
 
 
 def counts(results: Results) -> str:
-    """Counts the cases of each error type of kafka."""
+    """Formats the count of each kafka error type, except unseen."""
     types = [type for type in get(results, "error-types") if type.name != "unseen"]
     return " ".join(f"{type.name}={get(results, type, 'count')}" for type in types)
 
 
 def entry(name: str) -> Callable[[Results], str]:
-    """Reads a number, or a list in its order."""
+    """Returns a function that formats one entry of the results: a number or a list."""
 
     def read(results: Results) -> str:
         value = get(results, name)
@@ -52,10 +59,10 @@ def entry(name: str) -> Callable[[Results], str]:
 
 
 COLUMNS: dict[str, Callable[[Results], str]] = {
-    "valid": lambda results: words([get(results, "valid?")]),
+    "valid": lambda results: sorted_names([get(results, "valid?")]),
     "anomalies": anomalies,
-    "not": lambda results: words(get(results, "not")),
-    "bad": lambda results: words(get(results, "bad-error-types")),
+    "not": lambda results: sorted_names(get(results, "not")),
+    "bad": lambda results: sorted_names(get(results, "bad-error-types")),
     "counts": counts,
     "acceptable": lambda results: " ".join(
         f"{low}..{high}" for low, high in get(results, "acceptable")
@@ -86,41 +93,41 @@ def assert_renders(results: Results, ops: list[Op]) -> None:
     assert RENDERING_FAILED not in dumps(rendered(results, record))
 
 
-def _is_spared(row: dict[str, str], ops: list[Op]) -> bool:
-    """Tells whether a history is judged here although the real checker crashes on it.
+def crash_is_avoided(row: dict[str, str], ops: list[Op]) -> bool:
+    """Whether the workbench can check a history on which Maelstrom's checker crashes.
 
-    It was cut off while operations were running, or a poll of kafka returned an empty list.
+    That is the case if operations were still in progress, or a kafka poll returned an empty list.
     """
-    is_open = len([*paired(clients(ops))]) < sum(op.type == "invoke" for op in clients(ops))
-    return is_open or row["error"] == "IndexOutOfBoundsException"
+    is_truncated = len([*paired(clients(ops))]) < sum(op.type == "invoke" for op in clients(ops))
+    return is_truncated or row["error"] == "IndexOutOfBoundsException"
 
 
-def _is_unjudged(workload: str, ops: list[Op]) -> bool:
-    """Tells whether the real checker has judged nothing, and so calls a history valid.
+def is_vacuous(workload: str, ops: list[Op]) -> bool:
+    """Whether Maelstrom accepts a history only because it has nothing to check.
 
-    No operation was ok, or no final read of a counter. Here such a history is unknown, or invalid.
+    Without an ok operation, or an ok final read of a counter, the workbench does not accept it.
     """
-    done = [op for op in clients(ops) if op.type == "ok"]
-    return not done or ("counter" in workload and not any(op.extra("final?") for op in done))
+    oks = [op for op in clients(ops) if op.type == "ok"]
+    return not oks or ("counter" in workload and not any(op.extra("final?") for op in oks))
 
 
 @pytest.mark.parametrize(("lenient", "column"), [(False, "valid_with_not_found"), (True, "valid")])
-def test_lin_kv_verdicts_are_those_of_knossos(lenient: bool, column: str) -> None:
+def test_lin_kv_verdicts_match_knossos(lenient: bool, column: str) -> None:
     recorded = [history.ops() for history in histories(HISTORIES / "lin-kv.edn.gz")]
     with gzip.open(HISTORIES / "lin-kv.csv.gz", "rt", newline="") as file:
         for ops, row in zip(recorded, csv.DictReader(file), strict=True):
             verdict = check_history("lin-kv", ops, Settings(lenient=lenient))
-            expected = None if _is_unjudged("lin-kv", ops) else row[column] == "true"
+            expected = None if is_vacuous("lin-kv", ops) else row[column] == "true"
             assert verdict.valid is expected, row
             assert_renders(verdict.results, ops)
             if lenient:
-                assert words(get(verdict.results, "failures")) == words(
+                assert sorted_names(get(verdict.results, "failures")) == sorted_names(
                     map(int, row["failures"].split())
                 )
 
 
 @pytest.mark.parametrize("workload", [name for name in WORKLOADS if name != "lin-kv"])
-def test_verdicts_are_those_of_the_real_checkers(workload: str) -> None:
+def test_verdicts_match_maelstrom(workload: str) -> None:
     recorded = [history.ops() for history in histories(HISTORIES / f"{workload}.edn.gz")]
     with gzip.open(HISTORIES / f"{workload}.csv.gz", "rt", newline="") as file:
         for row in csv.DictReader(file):
@@ -129,16 +136,16 @@ def test_verdicts_are_those_of_the_real_checkers(workload: str) -> None:
             verdict = check_history(workload, ops, settings)
             assert bool(verdict.reasons) is (verdict.valid is not True), row
             assert_renders(verdict.results, ops)
-            if row["error"]:  # the real checker crashed
-                assert verdict.valid is None or _is_spared(row, ops), row
+            if row["error"]:  # Maelstrom's checker crashed
+                assert verdict.valid is None or crash_is_avoided(row, ops), row
             else:
                 columns = row.keys() & COLUMNS.keys()
-                if row["model"]:  # the examples of cycles, and so their types, are our own
+                if row["model"]:  # Elle may pick other example cycles, of other types
                     columns -= {"anomalies"}
                     assert bool(anomalies(verdict.results)) is bool(row["anomalies"]), row
-                if row["valid"] == "true" and _is_unjudged(workload, ops):
+                if row["valid"] == "true" and is_vacuous(workload, ops):
                     columns -= {"valid"}
                     assert verdict.valid is not True
-                ours = {name: COLUMNS[name](verdict.results) for name in columns}
+                actual = {name: COLUMNS[name](verdict.results) for name in columns}
                 row["counts"] = re.sub(r" ?unseen=\d+", "", row.get("counts", "")).strip()
-                assert ours == {name: row[name] for name in columns}, row
+                assert actual == {name: row[name] for name in columns}, row

@@ -1,4 +1,4 @@
-"""Small histories, each with a finding that the checker of its workload must report."""
+"""Minimal histories for each anomaly, and the finding that the checker must report for each."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from workbench.workloads import check_history
 def history(text: str) -> list[Op]:
     """Parses lines such as `0 invoke read nil`, 1 ms apart. All reads are final reads.
 
-    An error may follow the value.
+    An error code may follow the value.
     """
     ops = []
     for index, line in enumerate(text.strip().splitlines()):
@@ -34,26 +34,34 @@ def one_by_one(*ops: str) -> str:
 
 def at_once(*txns: str) -> str:
     """Returns the events of concurrent ok transactions."""
-    lines = [f"{process} %s txn {txn}\n" for process, txn in enumerate(txns)]
-    return "".join(lines).replace("%s", "invoke") + "".join(lines).replace("%s", "ok")
+    return "".join(
+        f"{process} {type} txn {txn}\n"
+        for type in ("invoke", "ok")
+        for process, txn in enumerate(txns)
+    )
 
 
 def failed(op: str) -> str:
+    """Returns the events of a failed operation, given as `write 3`."""
     return f"9 invoke {op}\n9 fail {op}\n"
 
 
 def sent(offset: int, message: int) -> str:
+    """Returns a kafka send to key "k", for `one_by_one`."""
     return f'0 send [[:send "k" [{offset} {message}]]]'
 
 
 def polled(process: int, *pairs: str) -> str:
+    """Returns a kafka poll of key "k", for `one_by_one`. Each pair is `[offset message]`."""
     return f'{process} poll [[:poll {{"k" [{" ".join(pairs)}]}}]]'
 
 
 LOG = sent(0, 10), sent(1, 11), sent(5, 12)
-ALL = polled(2, "[0 10]", "[1 11]", "[5 12]")
-MANY = "".join(f"0 invoke add {3**n}\n0 info add {3**n}\n" for n in range(20))
-DIRTY = failed("txn [[:append 1 1]]") + one_by_one("0 txn [[:append 1 2]]", "1 txn [[:r 1 [1 2]]]")
+POLL_ALL = polled(2, "[0 10]", "[1 11]", "[5 12]")
+MANY_UNKNOWN_ADDS = "".join(f"0 invoke add {3**n}\n0 info add {3**n}\n" for n in range(20))
+DIRTY_UPDATE = failed("txn [[:append 1 1]]") + one_by_one(
+    "0 txn [[:append 1 2]]", "1 txn [[:r 1 [1 2]]]"
+)
 
 
 WROTE_1 = one_by_one("0 write 1")
@@ -61,7 +69,7 @@ SKEW = at_once("[[:append 1 1] [:append 2 1]]", "[[:r 1 [1]] [:r 2 nil]]")
 
 
 class Example:
-    """A history, and the code and fields of a finding in it."""
+    """A history, and the code and fields of a finding that its checker must report."""
 
     def __init__(
         self, text: str, code: Code, settings: Settings | None = None, **fields: Any
@@ -226,7 +234,7 @@ EXAMPLES = {
         ),
         Example(one_by_one("0 add 5", "1 read 6"), "impossible-count", values=[6, 0, 5]),
         Example(one_by_one("0 add 5"), "inconclusive", case="no-final-read"),
-        Example(MANY, "inconclusive", case="too-many-sums", adds=20),
+        Example(MANY_UNKNOWN_ADDS, "inconclusive", case="too-many-sums", adds=20),
     ],
     "kafka": [
         Example("", "inconclusive", case="no-operations"),
@@ -277,7 +285,7 @@ EXAMPLES = {
             offsets=[0, 5],
         ),
         Example(
-            one_by_one(*LOG, ALL, ALL),
+            one_by_one(*LOG, POLL_ALL, POLL_ALL),
             "nonmonotonic-offsets",
             type="nonmonotonic-poll",
             values=[12, 10],
@@ -313,7 +321,10 @@ EXAMPLES = {
             keys=["k"],
         ),
         Example(
-            one_by_one(*LOG, ALL, polled(1, "[7 13]")), "garbage-read", values=[13], operations=[9]
+            one_by_one(*LOG, POLL_ALL, polled(1, "[7 13]")),
+            "garbage-read",
+            values=[13],
+            operations=[9],
         ),
         Example(
             one_by_one(*LOG, polled(1, '[0 "10"]')), "garbage-read", integer=10, read_as="string"
@@ -349,8 +360,8 @@ EXAMPLES = {
             Settings(consistency_models=("strong-session-serializable",)),
             type="G0-process",
         ),
-        Example(DIRTY, "aborted-read", keys=[1], values=[1], operations=[5, 1]),
-        Example(DIRTY, "dirty-update", keys=[1], values=[1, 2], operations=[1, 3]),
+        Example(DIRTY_UPDATE, "aborted-read", keys=[1], values=[1], operations=[5, 1]),
+        Example(DIRTY_UPDATE, "dirty-update", keys=[1], values=[1, 2], operations=[1, 3]),
         Example(
             at_once("[[:append 1 1] [:append 1 2]]", "[[:r 1 [1]]]"),
             "intermediate-read",

@@ -1,4 +1,4 @@
-"""Each workload with its example node of tests/nodes: correct nodes are valid, faults are found."""
+"""Runs the workloads against the example nodes in tests/nodes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from test_workbench.support.cases import BUGGY, CORRECT, FIVE, PARTITIONS
-from test_workbench.support.chatter import WORDS
+from test_workbench.support.chatter import MARKERS
 from test_workbench.support.findings import find
 from test_workbench.support.simulated import findings, problems, simulate
 from test_workbench.support.terminal import ENVIRONMENT, ROOT, runnable
@@ -24,57 +24,57 @@ from workbench.report.diagnostics import render
 from workbench.workloads import description
 
 
-def operated(folder: Path, workload: str, node: str, words: str) -> Record:
-    run = simulate(folder, ROOT / "tests" / "nodes" / node, f"-w {workload} {words}")
+def run_example(folder: Path, workload: str, node: str, args: str) -> Record:
+    run = simulate(folder, ROOT / "tests" / "nodes" / node, f"-w {workload} {args}")
     assert not problems(run)
     return run
 
 
-@pytest.mark.parametrize(("workload", "node", "words"), CORRECT)
-def test_the_page_of_a_workload_shows_each_request_and_reply(
-    workload: str, node: str, words: str, tmp_path: Path
+@pytest.mark.parametrize(("workload", "node", "args"), CORRECT)
+def test_help_shows_every_request_and_reply(
+    workload: str, node: str, args: str, tmp_path: Path
 ) -> None:
     def fields(bodies: Iterable[str]) -> set[frozenset[tuple[str, str]]]:
-        """Returns the names of each body's fields, with its type."""
-        forms = [json.loads(body) for body in bodies if len(body) < MAX_BODY_CHARS]  # no excerpts
+        """Returns the message type and the field names of each body."""
+        forms = [json.loads(body) for body in bodies if len(body) < MAX_BODY_CHARS]  # not truncated
         return {
             frozenset((form["type"], name) for name in form.keys() - {"msg_id", "in_reply_to"})
             for form in forms
             if form["type"] not in ("init", "init_ok", "error")
         }
 
-    run = operated(tmp_path, workload, node, words)
+    run = run_example(tmp_path, workload, node, args)
     messages = run.messages
     seen = fields(sent.body for sent in messages if "c" in (sent.src[0], sent.dest[0]))
-    page = description(workload).partition("Nodes may keep data in the service")[0]
-    assert seen and fields(re.findall(r'^    ({"type".*)', page, re.MULTILINE)) == seen
+    help_text = description(workload).partition("Nodes may store data in")[0]
+    assert seen and fields(re.findall(r'^    ({"type".*)', help_text, re.MULTILINE)) == seen
 
 
 @pytest.mark.parametrize(
-    ("workload", "node", "fault", "words"),
+    ("workload", "node", "bug", "args"),
     [*((*case[:2], "", case[2]) for case in CORRECT), *BUGGY],
 )
 def test_harmless_messages_are_not_blamed(
-    workload: str, node: str, fault: str, words: str, tmp_path: Path
+    workload: str, node: str, bug: str, args: str, tmp_path: Path
 ) -> None:
-    """chatter.py adds them. Of a right node, nothing but notes may be told."""
-    words = words.replace("--node-count 5", "--node-count 3")  # the chatter takes long
-    words = f"-w {workload} {words} {PARTITIONS} -- {ROOT}/tests/nodes/{node} {fault}"
-    run = simulate(tmp_path, ROOT / "tests/test_workbench/support/chatter.py", words)
+    """No diagnostic mentions chatter.py's traffic, and a correct node gets at most notes."""
+    args = args.replace("--node-count 5", "--node-count 3")  # chatter makes runs slow
+    args = f"-w {workload} {args} {PARTITIONS} -- {ROOT}/tests/nodes/{node} {bug}"
+    run = simulate(tmp_path, ROOT / "tests/test_workbench/support/chatter.py", args)
     explanation = findings(run)
     texts = [render(finding, run) for finding in explanation]
-    assert not [text for text in texts if any(word in text for word in WORDS)]
-    assert fault or not [finding for finding in explanation if finding.severity != "note"]
+    assert not [text for text in texts if any(word in text for word in MARKERS)]
+    assert bug or not [finding for finding in explanation if finding.severity != "note"]
 
 
 @pytest.mark.parametrize(
     ("workload", "node"),
     [("broadcast", "broadcast.py"), ("g-set", "g_set.py"), ("g-counter", "pn_counter.py")],
 )
-def test_at_the_end_each_thread_reads_once_the_nodes_have_recovered(
+def test_each_thread_does_a_final_read_after_the_recovery(
     workload: str, node: str, tmp_path: Path
 ) -> None:
-    run = operated(tmp_path, workload, node, f"{FIVE} {PARTITIONS}")
+    run = run_example(tmp_path, workload, node, f"{FIVE} {PARTITIONS}")
     healed = max(op.time for op in run.history if op.process == "nemesis")
     final = [op for op in run.history if op.time >= healed + 10 * 10**9 and op.type == "invoke"]
     assert [(op.process, op.f) for op in final] == [(thread, "read") for thread in range(5)]
@@ -82,10 +82,10 @@ def test_at_the_end_each_thread_reads_once_the_nodes_have_recovered(
     assert not any(message.lost for message in run.messages if message.sent_at > healed)
 
 
-def test_the_broadcast_node_reaches_the_figures_of_fly_io(tmp_path: Path) -> None:
-    """Its challenges 3d and 3e ask for these figures, each for some of them."""
+def test_the_broadcast_node_meets_the_gossip_glomers_goals(tmp_path: Path) -> None:
+    """These are the stricter of the limits in Fly.io's challenges 3d and 3e."""
     challenge = "--node-count 25 --time-limit 5 --rate 100 --latency 100"
-    run = operated(tmp_path, "broadcast", "broadcast.py", challenge)
+    run = run_example(tmp_path, "broadcast", "broadcast.py", challenge)
     for name in "3d", "3e":
         find(findings(run), "challenge-goals", challenge=name, case="met")
     results = run.results
@@ -94,25 +94,25 @@ def test_the_broadcast_node_reaches_the_figures_of_fly_io(tmp_path: Path) -> Non
     assert get(results, "net", "servers", "msgs-per-op") < 20
 
 
-def test_a_workload_of_ones_own_is_one_file(tmp_path: Path) -> None:
-    """The example in tests/README.md works as it is written there."""
+def test_a_new_workload_needs_only_one_file(tmp_path: Path) -> None:
+    """The example in tests/README.md works as written."""
     text = (ROOT / "tests" / "README.md").read_text()
-    chapter = text.partition("\n## A new workload\n")[2].partition("\n## ")[0]
-    workload, node = re.findall(r"```python\n(.*?)```", chapter, re.DOTALL)
+    section = text.partition("\n## A new workload\n")[2].partition("\n## ")[0]
+    workload, node = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
     for name in ("maelstrom", "node.py", "raft.py"):
         shutil.copy(ROOT / name, tmp_path)
     shutil.copytree(ROOT / "tests" / "workbench", tmp_path / "tests" / "workbench")
     (tmp_path / "tests" / "workbench" / "workloads" / "lock.py").write_text(workload)
-    words = "test -w lock --bin locker.py --simulate --node-count 1 --concurrency 4 --time-limit 5"
+    args = "test -w lock --bin locker.py --simulate --node-count 1 --concurrency 4 --time-limit 5"
 
-    def last_lines(program: str) -> str:
+    def output_of(program: str) -> str:
         runnable(tmp_path / "locker.py", program)
-        command = [sys.executable, "maelstrom", *words.split()]
+        command = [sys.executable, "maelstrom", *args.split()]
         done = subprocess.run(
             command, cwd=tmp_path, env=ENVIRONMENT, capture_output=True, text=True
         )
         return done.stdout + done.stderr
 
-    assert "Everything looks good!" in last_lines(node)
-    out = last_lines(node.replace("if holders:", "if False:"))
+    assert "Everything looks good!" in output_of(node)
+    out = output_of(node.replace("if holders:", "if False:"))
     assert "Analysis invalid!" in out and re.search(r"lock-held-twice: c\d+'s acquire", out)

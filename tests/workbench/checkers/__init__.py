@@ -1,16 +1,24 @@
-"""Checkers of histories, one file for each property.
+"""Checkers: pure functions from a history to a Verdict, ported from Maelstrom, Jepsen and Elle.
 
-Each has `check(history, ...)`, which returns a Verdict. A checker needs only a history, so
-`./maelstrom check` can run it on any recorded one.
+Each workload has a module with a function `check(history, ...)`. A history is all that it needs, so
+`./maelstrom check` works on any recording.
 
-    linearizable    lin-kv
-    unique_ids      unique-ids
-    set_full        broadcast and g-set
-    counter         g-counter and pn-counter
-    kafka           kafka; kafka_log reads the history
-    list_append     txn-list-append, after Elle's list-append
-    rw_register     txn-rw-register, after Elle's rw-register
+    module            workloads               original
+    echo              echo                    maelstrom.workload.echo
+    unique_ids        unique-ids              jepsen.checker/unique-ids
+    set_full          broadcast, g-set        jepsen.checker/set-full
+    counter           g-counter, pn-counter   maelstrom.workload.pn-counter
+    kafka             kafka                   jepsen.tests.kafka
+    linearizable      lin-kv                  Knossos
+    elle.list_append  txn-list-append         elle.list-append
+    elle.rw_register  txn-rw-register         elle.rw-register
 
-The checkers of transactions share elle (verdict and explanations), cycles (search), consistency
-(models) and transactions (reading a history). clojure has the rules for comparing values.
+The other modules:
+
+    overall   combines the workload's verdict with statistics and errors into the verdict of a run
+    raft      checks Raft's invariants against the messages between nodes
+    clojure   Clojure's sort order and hash order, on which some of Jepsen's results depend
+
+The ports keep the quirks of the originals so that the verdicts agree. An anomaly that the original
+misses is reported as a warning, which does not affect the verdict. The manual lists the exceptions.
 """

@@ -1,4 +1,13 @@
-"""The verdict on a run. It is decided here, and nowhere else."""
+"""Decides the verdict of a whole run, and builds its results in Maelstrom's format.
+
+As in maelstrom.core, the results have several parts, and the run is valid if all of them are:
+
+    :workload      the verdict of the workload's checker
+    :stats         operation counts; every kind of operation must succeed at least once
+    :availability  the fraction of ok operations, which must reach --availability
+    :exceptions    protocol violations, and errors that aborted the run
+    :net           message counts; always valid
+"""
 
 from __future__ import annotations
 
@@ -6,7 +15,7 @@ import struct
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from typing import Any, ClassVar, Protocol
+from typing import ClassVar, Protocol
 
 from workbench.checkers import raft
 from workbench.clock import Interrupted, interruptible
@@ -17,8 +26,8 @@ from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Record
 from workbench.model.verdict import UNKNOWN, VALID, Results, Verdict, merge, reason
 
-# Anomalies that the final reads of a run could still have cleared.
-PROVISIONAL_CODES: set[Code] = {
+# Anomalies that prove nothing unless the run got as far as its final reads.
+NEEDS_FINAL_READS: set[Code] = {
     "empty-transaction-graph",
     "lost-element",
     "lost-write",
@@ -29,7 +38,7 @@ STATS, AVAILABILITY, WORKLOAD = map(Keyword, ("stats", "availability", "workload
 
 
 class Checker(Protocol):
-    """What a verdict needs of a workload. `Workload` describes these members."""
+    """The part of `Workload` that this module uses. The members are documented there."""
 
     name: ClassVar[str]
     may_all_fail: ClassVar[frozenset[str]]
@@ -40,27 +49,26 @@ class Checker(Protocol):
     def check(self, history: Sequence[Op]) -> Verdict: ...
 
 
-def history_verdict(workload: Checker, ops: Sequence[Op], cut_short: bool = False) -> Verdict:
-    """Checks a history of this workload. Raises HistoryError for a history of another workload.
+def history_verdict(workload: Checker, ops: Sequence[Op], stopped_early: bool = False) -> Verdict:
+    """Runs a workload's checker. Raises HistoryError if the history belongs to another workload.
 
-    A run that was `cut_short` has no final reads, so missing data is not an anomaly. A history
-    without an ok operation is unknown, whereas Maelstrom's checkers consider it valid.
+    A run that `stopped_early` has no final reads, so missing data is not an anomaly. A history
+    without ok operations is unknown, whereas Maelstrom's checkers consider it valid.
     """
-    if unknown_names := {op.f: None for op in clients(ops) if not workload.supports(op.f)}:
-        raise HistoryError(
-            f"the workload {workload.name} has no operation {', '.join(unknown_names)}"
-        )
+    names = dict.fromkeys(op.f for op in clients(ops))
+    if unsupported := ", ".join(f for f in names if not workload.supports(f)):
+        raise HistoryError(f"the workload {workload.name} has no operation {unsupported}")
     completions = [completion for completion, _ in paired(clients(ops))]
     verdict = workload.check(ops)
-    if cut_short and workload.final_operation and verdict.valid is False:
-        findings = [each for each in verdict.findings if each.code not in PROVISIONAL_CODES]
+    if stopped_early and workload.final_operation and verdict.valid is False:
+        findings = [each for each in verdict.findings if each.code not in NEEDS_FINAL_READS]
         verdict = replace(verdict, findings=findings)
         if not verdict.reasons:
             return Verdict.of(None, {}, [reason("inconclusive", case="stopped-early")])
     if verdict.valid and not any(op.type == "ok" for op in completions):
         finding = reason("no-ok-operations")
-        errors = Counter(show(op.error) for op in completions if op.error is not None)
-        for error, times in errors.most_common(1):
+        if errors := Counter(show(op.error) for op in completions if op.error is not None):
+            error, times = errors.most_common(1)[0]
             finding = finding.with_details(error=error, times=times, total=len(completions))
         results = {**verdict.results, VALID: UNKNOWN, Keyword("why"): [finding]}
         return Verdict(None, results, [finding])
@@ -68,34 +76,40 @@ def history_verdict(workload: Checker, ops: Sequence[Op], cut_short: bool = Fals
 
 
 def run_verdict(record: Record, workload: Checker) -> Verdict:
-    """Checks a finished run and records the results. The run is valid if every part is.
+    """Checks a finished run, and stores the results and findings in `record`.
 
-    With --strict, a violated Raft invariant or a warning from the checker makes it invalid. If the
+    With --strict, a violated Raft invariant or a checker's warning makes the run invalid. If the
     run or its analysis was interrupted, the verdict is at best unknown.
     """
     events, options, metadata = clients(record.history), record.options, record.metadata
     if options.strict and not metadata.violation:
         metadata.violation = _raft_violation(record, workload)
-    is_complete = not metadata.early_end  # also if only the analysis is interrupted
-    checked = _check_history(record, workload, is_complete)
+    stopped_early = bool(metadata.early_end)  # an interrupted analysis changes this metadata
+    try:
+        with interruptible():
+            verdict = history_verdict(workload, record.history, stopped_early)
+    except Interrupted as signal:
+        metadata.interruption = reason("interrupted", case="analysis", by=str(signal))
+        verdict = Verdict.of(None, {})
     if options.strict and not metadata.violation:
-        metadata.violation = next(iter(checked.warnings), None)
+        metadata.violation = next(iter(verdict.warnings), None)
+
     parts: Results = {
         Keyword("timeline"): {VALID: True},
         Keyword("exceptions"): _exceptions(metadata),
         STATS: stats(events, workload.may_all_fail),
-        AVAILABILITY: availability(events, options.availability),
-        Keyword("net"): net(record),
-        WORKLOAD: checked.results,
+        AVAILABILITY: _availability(events, options.availability),
+        Keyword("net"): _net(record),
+        WORKLOAD: verdict.results,
     }
     if options.is_trial:
-        _excuse_refusals(record, parts)
+        _tolerate_rejections(parts, events)
     if metadata.interruption:
-        _mark_as_cut_short(parts, metadata.interruption, is_complete)
+        _mark_interrupted(parts, metadata.interruption, stopped_early)
     valid = merge(part[VALID] for part in parts.values())
     parts[VALID] = UNKNOWN if valid is None else valid
-    record.results, metadata.checker_findings = parts, checked.findings
-    return Verdict(valid, parts, checked.findings, checked.files)
+    record.results, metadata.checker_findings = parts, verdict.findings
+    return Verdict(valid, parts, verdict.findings, verdict.files)
 
 
 def _raft_violation(record: Record, workload: Checker) -> Finding | None:
@@ -108,107 +122,96 @@ def _raft_violation(record: Record, workload: Checker) -> Finding | None:
         return None
 
 
-def _check_history(record: Record, workload: Checker, is_complete: bool) -> Verdict:
-    """Returns the verdict of the workload's checker; unknown if the user interrupts it."""
-    try:
-        with interruptible():
-            return history_verdict(workload, record.history, not is_complete)
-    except Interrupted as signal:
-        record.metadata.interruption = reason("interrupted", case="analysis", by=str(signal))
-        return Verdict.of(None, {})
+def _tolerate_rejections(parts: Results, events: Sequence[Op]) -> None:
+    """Lets a trial pass without ok operations, as long as the nodes gave a definite reply.
 
-
-def _exceptions(metadata: Metadata) -> Results:
-    """Returns the :exceptions part of the results: a violation, an abort, or both."""
-    findings = [*filter(None, [metadata.violation, metadata.abort])]
-    return keyed({"valid?": False, "exceptions": findings}) if findings else {VALID: True}
-
-
-def _excuse_refusals(record: Record, parts: Results) -> None:
-    """Lets a small test pass without an ok operation: right nodes may refuse so few of them."""
-    completions = [op for op in clients(record.history) if op.type != "invoke"]
-    answers = [op for op in completions if op.type != "info" and op.error != NET_TIMEOUT]
-    if answers or not completions:
+    A trial has so few operations that a correct node may reject all of them.
+    """
+    completions = [op for op in events if op.type != "invoke"]
+    replies = [op for op in completions if op.type != "info" and op.error != NET_TIMEOUT]
+    if replies or not completions:
         parts[STATS][VALID] = True
-        if parts[WORKLOAD][VALID] == UNKNOWN and not any(op.type == "ok" for op in answers):
-            parts[WORKLOAD][VALID] = True  # nothing was judged
+        if parts[WORKLOAD][VALID] == UNKNOWN and not any(op.type == "ok" for op in replies):
+            parts[WORKLOAD][VALID] = True
 
 
-def _mark_as_cut_short(parts: Results, interruption: Finding, is_complete: bool) -> None:
-    """Makes the results at best unknown. A longer run might have had enough ok operations."""
+def _mark_interrupted(parts: Results, interruption: Finding, stopped_early: bool) -> None:
+    """Adds an unknown part, and withdraws failures that a longer run might have avoided."""
     for name in STATS, AVAILABILITY:
         if parts[name][VALID] is False:
             parts[name][VALID] = UNKNOWN
-    entries = {"valid?": UNKNOWN, "why": interruption, "history-complete?": is_complete}
+    entries = {"valid?": UNKNOWN, "why": interruption, "history-complete?": not stopped_early}
     parts[Keyword("cut-short")] = keyed(entries)
 
 
-def stats(events: Sequence[Op], may_all_fail: Collection[str] = ()) -> Results:
-    """Counts operations, overall and by kind. Each kind needs at least one ok operation.
+# The parts that do not depend on the workload
 
-    As in jepsen.tests.kafka (stats-checker), the kinds in `may_all_fail` do not matter.
+
+def _exceptions(metadata: Metadata) -> Results:
+    findings = [finding for finding in (metadata.violation, metadata.abort) if finding]
+    return keyed({"valid?": False, "exceptions": findings}) if findings else {VALID: True}
+
+
+def stats(events: Sequence[Op], may_all_fail: Collection[str] = ()) -> Results:
+    """Counts operations, overall and by `f` (jepsen.checker/stats).
+
+    Each `f` needs an ok operation, except those in `may_all_fail`
+    (jepsen.tests.kafka/stats-checker).
     """
-    kinds = sorted({op.f for op in events})
-    by_f = {Keyword(f): _counts([op for op in events if op.f == f]) for f in kinds}
+    names = sorted({op.f for op in events})
+    by_f = {Keyword(f): _counts([op for op in events if op.f == f]) for f in names}
     is_valid = all(counts[VALID] for f, counts in by_f.items() if f.name not in may_all_fail)
     return {**_counts(events), VALID: is_valid, Keyword("by-f"): by_f}
 
 
 def _counts(events: Sequence[Op]) -> Results:
-    count = {type: sum(op.type == type for op in events) for type in ("ok", "fail", "info")}
-    return {
-        VALID: count["ok"] > 0,
-        Keyword("count"): sum(count.values()),
-        Keyword("ok-count"): count["ok"],
-        Keyword("fail-count"): count["fail"],
-        Keyword("info-count"): count["info"],
-    }
+    types = Counter(op.type for op in events)
+    counts = {f"{type}-count": types[type] for type in ("ok", "fail", "info")}
+    return keyed({"valid?": types["ok"] > 0, "count": sum(counts.values()), **counts})
 
 
-def availability(events: Sequence[Op], minimum: float | None) -> Results:
-    """Returns the fraction of operations that were ok. A cas that did not match was not ok.
+def _availability(events: Sequence[Op], minimum: float | None) -> Results:
+    """Computes the fraction of ok operations (maelstrom.checker/availability-checker).
 
-    Maelstrom computes it as a 32-bit float, so 9 of 10 are a little less than 0.9.
+    A cas that did not match is not ok. Maelstrom uses a 32-bit float, so 9 of 10 is below 0.9.
     """
-    invocations = sum(op.type == "invoke" for op in events)
-    fraction = sum(op.type == "ok" for op in events) / invocations if invocations else 1.0
-    is_enough = minimum is None or _to_float32(fraction) >= minimum
-    return {VALID: is_enough, Keyword("ok-fraction"): _shortest_decimal(fraction)}
+    types = Counter(op.type for op in events)
+    fraction = types["ok"] / types["invoke"] if types["invoke"] else 1.0
+    is_enough = minimum is None or _float32(fraction) >= minimum
+    return keyed({"valid?": is_enough, "ok-fraction": _as_java_prints(fraction)})
 
 
-def _to_float32(number: float) -> float:
-    """Rounds a number to a 32-bit float."""
+def _net(record: Record) -> Results:
+    """Counts messages between servers, and to and from clients (maelstrom.net.checker)."""
+    server_counts, client_counts = Counter[str](), Counter[str]()
+    for (event, *endpoints), count in record.journal.traffic.items():
+        counts = client_counts if any(map(record.is_client, endpoints)) else server_counts
+        counts[event] += count
+    invocations = sum(op.type == "invoke" for op in record.history)
+
+    def traffic(counts: Counter[str], per_op: bool) -> Results:
+        sent = counts["send"]
+        entries = keyed({"send-count": sent, "recv-count": counts["recv"], "msg-count": sent})
+        if per_op and invocations:
+            entries[Keyword("msgs-per-op")] = _as_java_prints(sent / invocations)
+        return entries
+
+    return keyed(
+        {
+            "all": traffic(server_counts + client_counts, per_op=True),
+            "clients": traffic(client_counts, per_op=False),
+            "servers": traffic(server_counts, per_op=True),
+            "valid?": True,
+        }
+    )
+
+
+def _float32(number: float) -> float:
     return float(struct.unpack("f", struct.pack("f", number))[0])
 
 
-def _shortest_decimal(number: float) -> float:
-    """Returns the shortest decimal that means the same 32-bit float, as Java prints it."""
-    single = _to_float32(number)
-    forms = (float(f"{single:.{digits}g}") for digits in range(1, 10))
-    return next(form for form in forms if _to_float32(form) == single)
-
-
-def net(record: Record) -> Results:
-    """Counts messages between servers and with clients, in total and for each operation."""
-    servers, clients = Counter[str](), Counter[str]()
-    for (event, *ends), times in record.journal.traffic.items():
-        counts = clients if any(map(record.is_client, ends)) else servers
-        counts[event] += times
-    invocations = sum(op.type == "invoke" for op in record.history)
-
-    def traffic(counts: Counter[str], per_op: bool = True) -> dict[Keyword, Any]:
-        entries: dict[Keyword, Any] = {
-            Keyword("send-count"): counts["send"],
-            Keyword("recv-count"): counts["recv"],
-            Keyword("msg-count"): counts["send"],
-        }
-        if per_op and invocations:
-            entries[Keyword("msgs-per-op")] = _shortest_decimal(counts["send"] / invocations)
-        return entries
-
-    return {
-        Keyword("all"): traffic(servers + clients),
-        Keyword("clients"): traffic(clients, per_op=False),
-        Keyword("servers"): traffic(servers),
-        VALID: True,
-    }
+def _as_java_prints(number: float) -> float:
+    """Returns the shortest decimal that rounds to the same 32-bit float as `number`."""
+    single = _float32(number)
+    decimals = (float(f"{single:.{digits}g}") for digits in range(1, 10))
+    return next(decimal for decimal in decimals if _float32(decimal) == single)

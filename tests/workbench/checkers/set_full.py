@@ -1,25 +1,24 @@
-"""Checks that added elements appear in reads and stay there, for broadcast and g-set.
+"""Checks that added elements become visible and stay visible (jepsen.checker/set-full).
 
-Jepsen calls this checker set-full. It judges each element by three events. Only ok reads count, and
-only those that ended after the element's add was invoked.
+Three events decide the outcome of each element. Only ok reads count, and only those that completed
+after the element's add was invoked.
 
-- known: the add's acknowledgement, or the end of the first read that shows the element, whichever
-  comes first.
-- last present: of the reads that show the element, the one invoked last.
-- last absent: of the reads that do not show it, the one invoked last.
+- known: the first completion that proves the element exists, either its add or a read of it.
+- last present: the last read to be invoked that returned the element.
+- last absent: the last read to be invoked that did not return it.
 
-| outcome    | condition                                                                  |
-|------------|----------------------------------------------------------------------------|
-| stable     | last present exists, and was invoked after last absent                     |
-| lost       | last absent was invoked after last present and after the element was known |
-| never-read | neither: no read can tell                                                  |
+| outcome    | condition                                                 |
+|------------|-----------------------------------------------------------|
+| stable     | last present exists, and was invoked after last absent    |
+| lost       | last absent was invoked after both last present and known |
+| never-read | neither                                                   |
 
-A stable element is stale if a read invoked after it was known lacked it. Its latency is the time
-from known to last absent, and 0 ms is not stale. A history with a lost element is invalid. Without
-a stable element it is unknown, otherwise it is valid.
+The latency of a stable element is the time from known to last absent. The element is stale if that
+is at least 1 ms. A history is invalid if an element is lost. Otherwise it is valid if some element
+is stable, and unknown if none is.
 
-Jepsen's checker overlooks three faults, which are warnings here: an element twice in one read, an
-element that nobody has added, and a final read that lacks an element, if a later one has it.
+Jepsen misses three anomalies, which are warnings here: an element that appears twice in one read,
+an element that was never added, and an element that is missing from only some of the final reads.
 """
 
 from __future__ import annotations
@@ -30,19 +29,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from workbench.checkers.clojure import clojure_sorted
+from workbench.checkers import clojure
 from workbench.clock import MILLISECOND
 from workbench.model.edn import Keyword, identity, keyed
 from workbench.model.finding import Finding
 from workbench.model.history import HistoryError, Op, Pair, by_key, clients, paired, show, to_map
-from workbench.model.verdict import (
-    Results,
-    Verdict,
-    merge,
-    reason,
-    type_change,
-    warning,
-)
+from workbench.model.verdict import Results, Verdict, merge, reason, type_change, warning
 
 ADD_OPERATIONS = ("add", "broadcast")
 QUANTILES = (0, 0.5, 0.95, 0.99, 1)
@@ -54,14 +46,14 @@ class Element:
     """An added element, and the events that decide its outcome."""
 
     value: Any
-    add: Op  # the invocation of its add
-    known: Op | None = None  # the first completion that proves that the element was added
-    last_present: Pair | None = None  # the last read that shows it
-    last_absent: Pair | None = None  # the last read that lacks it
+    add: Op  # the invocation
+    known: Op | None = None
+    last_present: Pair | None = None
+    last_absent: Pair | None = None
 
     @property
     def outcome(self) -> str:
-        """`stable`, `lost` or `never-read`."""
+        """One of "stable", "lost" and "never-read"."""
         present = self.last_present.invocation.index if self.last_present else -1
         absent = self.last_absent.invocation.index if self.last_absent else -1
         if present > absent:
@@ -70,189 +62,194 @@ class Element:
 
     @property
     def latency(self) -> int:
-        """The ms from the time the element was known to the last read that proves its outcome."""
+        """Milliseconds from when the element was known until it became stable or lost."""
         last = self.last_absent if self.outcome == "stable" else self.last_present
         if last is None or self.known is None:
             return 0
-        return max(0, last[1].time + 1 - self.known.time) // MILLISECOND
-
-    def to_map(self) -> Results:
-        """Returns the entry of a stable element in `:worst-stale`."""
-        return keyed(
-            {
-                "element": self.value,
-                "outcome": Keyword(self.outcome),
-                "stable-latency": self.latency,
-                "lost-latency": None,
-                "known": to_map(self.known) if self.known else None,
-                "last-absent": to_map(self.last_absent.invocation) if self.last_absent else None,
-            }
-        )
+        return max(0, last.invocation.time + 1 - self.known.time) // MILLISECOND
 
 
 def check(ops: Sequence[Op]) -> Verdict:
-    """Judges a history of broadcast or g-set: one set, or a set for each key.
+    """Checks a broadcast or g-set history. Raises HistoryError if a read is not a collection.
 
-    With keys, a read begins as `[key nil]`, and an element is added as `[key element]`
-    (jepsen.independent).
+    The history may have one set per key (jepsen.independent). Reads are then invoked with
+    `[key nil]`, and adds with `[key element]`.
     """
-    arguments = (op.value for op in ops if op.type == "invoke" and op.f == "read")
-    if not any(isinstance(value, list) and value[1:] == [None] for value in arguments):
-        return _check_set(ops)
+    read_arguments = (op.value for op in ops if (op.type, op.f) == ("invoke", "read"))
+    if not any(isinstance(value, list) and value[1:] == [None] for value in read_arguments):
+        return _check_set(clients(ops))
     verdicts = {key: _check_set(events) for key, events in by_key(ops).items()}
-    findings = [
-        replace(finding, keys=[key])
-        for key, verdict in verdicts.items()
-        for finding in verdict.findings
-    ]
-    lost = [
-        [key, element]
-        for key, verdict in verdicts.items()
-        for element in verdict.results[Keyword("lost")]
-    ]
+    findings, lost = [], []
+    for key, verdict in verdicts.items():
+        findings += [replace(finding, keys=[key]) for finding in verdict.findings]
+        lost += [[key, element] for element in verdict.results[Keyword("lost")]]
     entries = {"results": {key: verdict.results for key, verdict in verdicts.items()}, "lost": lost}
     return Verdict.of(merge(verdict.valid for verdict in verdicts.values()), entries, findings)
 
 
 def _check_set(ops: Sequence[Op]) -> Verdict:
-    events = clients(ops)
-    elements = {
-        identity(op.value): Element(op.value, op)
-        for op in events
-        if op.type == "invoke" and op.f in ADD_OPERATIONS
-    }
-    oks = [pair for pair in paired(events) if pair.completion.type == "ok"]
+    by_value = {identity(op.value): Element(op.value, op) for op in ops if _is_add_invocation(op)}
+    oks = [pair for pair in paired(ops) if pair.completion.type == "ok"]
     reads = [pair for pair in oks if pair.invocation.f == "read"]
-    _find_known(elements, oks)
-    _find_last(elements, reads)
+    _mark_known(by_value, oks)
+    _mark_last_reads(by_value, reads)
 
     by_outcome: dict[str, list[Element]] = {"stable": [], "lost": [], "never-read": []}
-    for element in clojure_sorted(elements.values(), key=lambda element: element.value):
+    for element in clojure.try_sort(by_value.values(), key=lambda element: element.value):
         by_outcome[element.outcome].append(element)
-    stable, lost = by_outcome["stable"], by_outcome["lost"]
-    by_outcome["stale"] = [element for element in stable if element.latency > 0]
-    entries: dict[str, Any] = {"attempt-count": len(elements)}
-    for name, group in by_outcome.items():
-        entries[f"{name}-count"] = len(group)
-        if name != "stable":
-            entries[name] = [element.value for element in group]
-    worst = sorted(by_outcome["stale"], key=lambda element: element.latency)[::-1]
-    entries["worst-stale"] = [element.to_map() for element in worst[:MAX_WORST_STALE]]
-    entries |= {"duplicated-count": 0, "duplicated": {}}  # Jepsen's checker never finds any
-    for name in ("stable", "lost"):
-        if by_outcome[name]:
-            entries[f"{name}-latencies"] = _quantiles(by_outcome[name])
-    valid: bool | None = not lost
-    if not lost and not stable:
-        valid = None
-    findings, changed = _overlooked_anomalies(events, bool(valid))
-    lost = [element for element in lost if identity(element.value) not in changed]
+    valid = False if by_outcome["lost"] else True if by_outcome["stable"] else None
+
+    # An integer that was read back as another type looks lost. Report the cause instead.
+    unexpected = list(_unexpected_elements(ops))
+    retyped = [finding for finding in unexpected if "integer" in finding.details]
+    retyped_values = {finding.details["integer"] for finding in retyped}
+    lost = [each for each in by_outcome["lost"] if identity(each.value) not in retyped_values]
+
+    findings = [each if valid else replace(each, severity="reason") for each in retyped[:1]]
+    findings += _repeated_element(reads)
+    findings += [finding for finding in unexpected if "integer" not in finding.details]
     if valid:
-        findings += _late_element([*elements.values()], reads)
-    findings += [_loss(element, len(lost)) for element in lost[-1:]]
-    if valid is None:
-        case = "no-adds" if not elements else "never-read" if reads else "no-reads"
+        findings += _late_element(list(by_value.values()), reads)
+    elif lost:
+        findings.append(_lost_element(lost[-1], count=len(lost)))
+    elif valid is None:
+        case = "no-adds" if not by_value else "never-read" if reads else "no-reads"
         findings.append(reason("inconclusive", case=case))
-    return Verdict.of(valid, entries, findings)
+    return Verdict.of(valid, _result_entries(by_outcome), findings)
 
 
-def _find_known(elements: dict[Any, Element], oks: Sequence[Pair]) -> None:
-    unknown = set(elements)
+def _is_add_invocation(op: Op) -> bool:
+    return op.type == "invoke" and op.f in ADD_OPERATIONS
+
+
+def _values_read(op: Op) -> list[Any]:
+    """Returns the identities of the elements that a read returned, in order. Nil is empty."""
+    values = [] if op.value is None else op.value
+    if isinstance(values, frozenset):
+        values = sorted(values, key=show)
+    if not isinstance(values, list):
+        raise HistoryError(f"the read at index {op.index} must be a list, not {show(values)}")
+    if set(map(type, values)) <= {int, str}:  # fast path: these are their own identities
+        return values
+    return [identity(value) for value in values]
+
+
+def _mark_known(elements: dict[Any, Element], oks: Sequence[Pair]) -> None:
+    """Sets each element's `known`."""
+    remaining = set(elements)
     for op, _ in oks:
         if op.f != "read" and op.f not in ADD_OPERATIONS:
             continue
-        names = _identities(op) if op.f == "read" else [identity(op.value)]
-        for name in unknown.intersection(names):
-            if elements[name].add.index < op.index:
-                elements[name].known = op
-                unknown.discard(name)
+        values = _values_read(op) if op.f == "read" else [identity(op.value)]
+        for value in remaining.intersection(values):
+            if elements[value].add.index < op.index:
+                elements[value].known = op
+                remaining.discard(value)
 
 
-def _overlooked_anomalies(events: Sequence[Op], valid: bool) -> tuple[list[Finding], set[int]]:
-    """Finds the repeated and unexpected elements, which Jepsen's checker ignores.
+def _mark_last_reads(elements: dict[Any, Element], reads: Sequence[Pair]) -> None:
+    """Sets each element's `last_present` and `last_absent`.
 
-    Returns the findings, and the integers that were read back as another type. If the history is
-    not valid, the first such type change is a reason rather than a warning.
+    Reads are visited in reverse, so each field is set once and most reads cost only set operations.
     """
-    added = set[Any]()
-    unexpected: dict[Any, Op] = {}  # the first read of each element
-    repeated: list[Finding] = []
-    for op in events:
-        if op.type == "invoke" and op.f in ADD_OPERATIONS:
+    in_add_order = sorted(elements, key=lambda value: elements[value].add.index)
+    add_indices = [elements[value].add.index for value in in_add_order]
+    needs_present, needs_absent = set(elements), set(elements)
+    for read in sorted(reads, key=lambda read: read.invocation.index, reverse=True):
+        values, end = set(_values_read(read.completion)), read.completion.index
+        added = in_add_order[: bisect(add_indices, end)]
+        present = {value for value in needs_present & values if elements[value].add.index < end}
+        absent = needs_absent.intersection(added) - values
+        for value in present:
+            elements[value].last_present = read
+        for value in absent:
+            elements[value].last_absent = read
+        needs_present -= present
+        needs_absent -= absent
+
+
+# Findings
+
+
+def _lost_element(example: Element, count: int) -> Finding:
+    assert example.known and example.last_absent
+    case = "read" if example.known.f == "read" else "acknowledged"
+    events = example.known, example.last_absent.invocation
+    return reason("lost-element", *events, values=[example.value], count=count, case=case)
+
+
+def _unexpected_elements(ops: Sequence[Op]) -> Iterator[Finding]:
+    """Yields a warning for each element that was read before any client added it."""
+    added: set[Any] = set()
+    first_reads: dict[Any, Op] = {}
+    for op in ops:
+        if _is_add_invocation(op):
             added.add(identity(op.value))
         elif (op.type, op.f) == ("ok", "read"):
-            names = _identities(op)
-            distinct = set(names)
-            if len(distinct) < len(names) and not repeated:
-                name, times = Counter(names).most_common(1)[0]
-                repeated = [warning("repeated-element", op, values=[name], times=times)]
-            new = distinct - added - unexpected.keys()
-            unexpected |= dict.fromkeys(sorted(new, key=names.index), op)
-    findings = [
-        warning("unexpected-element", op, values=[name], **type_change(name, added))
-        for name, op in unexpected.items()
-    ]
-    changed = [finding for finding in findings if finding.details]
-    others = [finding for finding in findings if not finding.details]
-    cause = [finding if valid else replace(finding, severity="reason") for finding in changed[:1]]
-    return [*cause, *repeated, *others], {finding.details["integer"] for finding in changed}
+            values = _values_read(op)
+            new = set(values) - added - first_reads.keys()
+            first_reads |= dict.fromkeys(sorted(new, key=values.index), op)
+    for value, op in first_reads.items():
+        yield warning("unexpected-element", op, values=[value], **type_change(value, added))
+
+
+def _repeated_element(reads: Sequence[Pair]) -> Iterator[Finding]:
+    """Yields a warning for the first read that returned an element more than once."""
+    for read, _ in reads:
+        values = _values_read(read)
+        if len(set(values)) < len(values):
+            value, times = Counter(values).most_common(1)[0]
+            yield warning("repeated-element", read, values=[value], times=times)
+            return
 
 
 def _late_element(elements: Sequence[Element], reads: Sequence[Pair]) -> Iterator[Finding]:
-    """Finds a final read that lacks an element, though a later one shows it."""
-    final_reads = [(read, start) for read, start in reads if start.extra("final?")]
-    for read, start in final_reads:
-        names = {*_identities(read)}
+    """Yields a warning for the first final read that misses an element known before it began."""
+    for read, invocation in reads:
+        if not invocation.extra("final?"):
+            continue
+        values = set(_values_read(read))
         for element in elements:
             known = element.known
-            if known and known.index < start.index and identity(element.value) not in names:
+            if known and known.index < invocation.index and identity(element.value) not in values:
                 yield warning("late-element", known, read, values=[element.value])
                 return
 
 
-def _find_last(elements: dict[Any, Element], reads: list[Pair]) -> None:
-    """Sets each element's last_present and last_absent.
-
-    The reads are visited from the one invoked last, so the first find counts. Most reads cost a few
-    operations on whole sets.
-    """
-    by_add = sorted(elements, key=lambda name: elements[name].add.index)
-    add_indices = [elements[name].add.index for name in by_add]
-    no_present, no_absent = set(by_add), set(by_add)
-    for read in sorted(reads, key=lambda read: read.invocation.index, reverse=True):
-        names, end = set(_identities(read.completion)), read.completion.index
-        added = by_add[: bisect(add_indices, end)]  # before the read ended
-        present = {name for name in no_present & names if elements[name].add.index < end}
-        absent = no_absent.intersection(added) - names
-        for name in present:
-            elements[name].last_present = read
-        for name in absent:
-            elements[name].last_absent = read
-        no_present -= present
-        no_absent -= absent
+# Results in Jepsen's format
 
 
-def _identities(op: Op) -> list[Any]:
-    """Returns the identities of the elements that a read shows, in their order. Nil shows none."""
-    value = [] if op.value is None else op.value
-    if isinstance(value, frozenset):
-        value = sorted(value, key=show)
-    if not isinstance(value, list):
-        raise HistoryError(f"the read at index {op.index} must be a list, not {show(value)}")
-    simple = set(map(type, value)) <= {int, str}  # the usual case, and the fast one
-    return value if simple else [identity(element) for element in value]
+def _result_entries(by_outcome: dict[str, list[Element]]) -> dict[str, Any]:
+    stale = [element for element in by_outcome["stable"] if element.latency > 0]
+    entries: dict[str, Any] = {"attempt-count": sum(map(len, by_outcome.values()))}
+    for name, group in {**by_outcome, "stale": stale}.items():
+        entries[f"{name}-count"] = len(group)
+        if name != "stable":
+            entries[name] = [element.value for element in group]
+    worst = sorted(stale, key=lambda element: element.latency)[::-1]
+    entries["worst-stale"] = [_stale_entry(element) for element in worst[:MAX_WORST_STALE]]
+    entries |= {"duplicated-count": 0, "duplicated": {}}  # Jepsen's checker never detects any
+    for name in ("stable", "lost"):
+        if by_outcome[name]:
+            entries[f"{name}-latencies"] = _latency_quantiles(by_outcome[name])
+    return entries
 
 
-def _quantiles(elements: Sequence[Element]) -> dict[Any, int]:
-    """Returns the elements' latency at each of the quantiles, in ms."""
-    ordered = sorted(element.latency for element in elements)
-    last = len(ordered) - 1
-    return {point: ordered[min(last, int(len(ordered) * point))] for point in QUANTILES}
-
-
-def _loss(element: Element, count: int) -> Finding:
-    """Returns the finding for `count` lost elements, with this one as the example."""
+def _stale_entry(element: Element) -> Results:
     assert element.known and element.last_absent
-    case = "read" if element.known.f == "read" else "acknowledged"
-    events = element.known, element.last_absent.invocation
-    return reason("lost-element", *events, values=[element.value], count=count, case=case)
+    return keyed(
+        {
+            "element": element.value,
+            "outcome": Keyword(element.outcome),
+            "stable-latency": element.latency,
+            "lost-latency": None,
+            "known": to_map(element.known),
+            "last-absent": to_map(element.last_absent.invocation),
+        }
+    )
+
+
+def _latency_quantiles(elements: Sequence[Element]) -> dict[float, int]:
+    latencies = sorted(element.latency for element in elements)
+    count = len(latencies)
+    return {quantile: latencies[min(count - 1, int(count * quantile))] for quantile in QUANTILES}

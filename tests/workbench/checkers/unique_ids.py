@@ -1,17 +1,17 @@
-"""Checks that no two `generate` operations return the same id.
+"""Checks that no two `generate` operations return the same ID (jepsen.checker/unique-ids).
 
-Only ok operations count. Ids are compared as in Clojure: 1, 1.0 and "1" are three ids, and two
-nulls are one id twice. Jepsen's checker reports the range of the ids, and crashes if they have no
-order, such as 1 and "a". So the verdict is then unknown.
+Only ok operations count. IDs are compared as in Clojure: 1, 1.0 and "1" are distinct, and two nulls
+are duplicates. Jepsen's checker also reports the range of the IDs, and crashes if they cannot be
+sorted, such as 1 and "a". The verdict is unknown in that case.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
-from functools import cmp_to_key
 from typing import Any
 
-from workbench.checkers.clojure import clojure_sorted, compare
+from workbench.checkers import clojure
 from workbench.model.edn import identity
 from workbench.model.history import Op
 from workbench.model.verdict import Verdict, reason
@@ -20,33 +20,31 @@ MAX_DUPLICATES_LISTED = 48
 
 
 def check(ops: Sequence[Op]) -> Verdict:
-    generated = [op for op in ops if op.f == "generate"]
-    acknowledged = [op for op in generated if op.type == "ok"]
-    owners: dict[Any, list[Op]] = {}  # by id: the completions that returned it
+    """Checks a unique-ids history."""
+    acknowledged = [op for op in ops if (op.f, op.type) == ("generate", "ok")]
+    by_id: dict[Any, list[Op]] = defaultdict(list)
     for op in acknowledged:
-        owners.setdefault(identity(op.value), []).append(op)
-    duplicated = [group for group in owners.values() if len(group) > 1]
+        by_id[identity(op.value)].append(op)
+    duplicated = [group for group in by_id.values() if len(group) > 1]
     valid: bool | None = not duplicated
-    why = [reason("duplicate-id", *group[:2], values=[group[0].value]) for group in duplicated]
+    findings = [reason("duplicate-id", *group[:2], values=[group[0].value]) for group in duplicated]
     try:
-        span = _range([op.value for op in acknowledged])
+        id_range = _range([op.value for op in acknowledged if op.value is not None])
     except TypeError as error:
-        valid, span = None, None
-        why.insert(0, reason("unordered-ids", values=error.args))
+        valid, id_range = None, None
+        findings.insert(0, reason("unordered-ids", values=error.args))
     worst = sorted(duplicated, key=len, reverse=True)[:MAX_DUPLICATES_LISTED]
-    worst = clojure_sorted(worst, key=lambda group: group[0].value)
+    worst = clojure.try_sort(worst, key=lambda group: group[0].value)
     entries = {
-        "attempted-count": sum(op.type == "invoke" for op in generated),
+        "attempted-count": sum((op.f, op.type) == ("generate", "invoke") for op in ops),
         "acknowledged-count": len(acknowledged),
         "duplicated-count": len(duplicated),
         "duplicated": {identity(group[0].value): len(group) for group in worst},
-        "range": span,
+        "range": id_range,
     }
-    return Verdict.of(valid, entries, why)
+    return Verdict.of(valid, entries, findings)
 
 
 def _range(ids: list[Any]) -> list[Any]:
-    """Returns the least and the greatest id. Raises TypeError for ids without an order."""
-    present = [value for value in ids if value is not None]
-    key = cmp_to_key(compare)
-    return [min(present, key=key), max(present, key=key)] if present else [None, None]
+    """Returns the lowest and the highest ID. Raises TypeError if two IDs are incomparable."""
+    return [extreme(ids, key=clojure.sort_key, default=None) for extreme in (min, max)]

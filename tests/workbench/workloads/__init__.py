@@ -1,13 +1,18 @@
-"""The workloads, one file each. Nothing outside of a workload's file knows it by its name."""
+"""Workloads: the operations that clients generate, the requests they send, and their checker.
+
+`workload.py` defines the base class, and `txn.py` the base of the two transactional workloads.
+Every other module defines one workload and is discovered automatically. Its docstring is the text
+of `./maelstrom test -w NAME --help`.
+"""
 
 from __future__ import annotations
 
 import importlib
+import inspect
 import pkgutil
 import random
 import re
 import sys
-from abc import ABCMeta
 from collections.abc import Iterator, Mapping, Sequence
 
 from workbench.checkers.overall import history_verdict, run_verdict
@@ -18,38 +23,23 @@ from workbench.model.record import Record
 from workbench.model.verdict import Verdict
 from workbench.workloads.workload import Workload
 
-
-def _find_workloads() -> Iterator[type[Workload]]:
-    """Yields each workload class with a name that a module of this package defines."""
-    for module_info in pkgutil.iter_modules(__path__):
-        module = importlib.import_module(f"{__name__}.{module_info.name}")
-        for member in vars(module).values():
-            # Not isinstance: in Python 3.10 it takes dict[str, int] for a class, too.
-            if type(member) is not ABCMeta or member.__module__ != module.__name__:
-                continue
-            if issubclass(member, Workload) and hasattr(member, "name"):
-                yield member
-
-
-# By the argument of -w.
-WORKLOADS: Mapping[str, type[Workload]] = {each.name: each for each in _find_workloads()}
-MAX_SAMPLE_EVENTS = 1000  # how much of a history is read to guess its workload
-MESSAGES_HELP = """\
-Each request above is followed by its reply. These are the bodies of messages,
-without msg_id and in_reply_to. A whole message is one line on stdin or stdout.
-For example, this is the first request to a node, and its reply:
+MAX_SAMPLE_EVENTS = 1000  # how much of a history is read to detect its workload
+PROTOCOL_HELP = """\
+The examples above are message bodies, without msg_id and in_reply_to. Each
+request is followed by its reply. A complete message is one line of JSON on stdin
+or stdout. For example, every node first receives an init request:
 
     {"src": "c0", "dest": "n1", "body": {"type": "init", "msg_id": 1, "node_id": "n1", \
 "node_ids": ["n1", "n2"]}}
     {"src": "n1", "dest": "c0", "body": {"type": "init_ok", "in_reply_to": 1}}
 
 A reply's in_reply_to is the msg_id of its request. A node that cannot serve a
-request may reply {"type": "error", "code": 11, "text": "why"}. Code 11 promises
-that nothing was done. Code 13 leaves that open.
+request may reply {"type": "error", "code": 11, "text": "why"}. Code 11 guarantees
+that the request had no effect. Use code 13 if it may have had one.
 """
 SERVICE_HELP = """\
-Nodes may keep data in the service SERVICE. A node calls it like another node, and
-it answers with an in_reply_to:
+Nodes may store data in the SERVICE service. Send it requests as you would to
+another node:
 
     {"src": "n1", "dest": "SERVICE", "body": {"type": "read", "key": "x", "msg_id": 7}}
     {"src": "SERVICE", "dest": "n1", "body": {"type": "read_ok", "value": 3, "in_reply_to": 7}}
@@ -60,54 +50,67 @@ it answers with an in_reply_to:
     {"type": "cas", "key": "x", "from": 3, "to": 4, "create_if_not_exists": true}
     {"type": "cas_ok"}
 
-cas (compare and set) writes only if it finds the value `from`. Otherwise the reply
-is {"type": "error", "code": 22, ...}: read again, and try again. Error 20 says that
-the key does not exist; with create_if_not_exists a cas makes it. lin-kv reads the
-newest value. seq-kv may read an old one; to read the newest, the node first writes a
-growing number to a key of its own.
+cas (compare-and-set) writes only if the current value is `from`. Otherwise it
+returns error 22: read the key again and retry. Error 20 means that the key does
+not exist; with create_if_not_exists, cas creates it instead. lin-kv always returns
+the latest value. seq-kv may return a stale one; to force a fresh read, a node can
+first write an increasing number to a key of its own.
 """
 
 
-def description(name: str) -> str:
-    """Returns a workload's help page: its messages, its rules and its service."""
-    workload = WORKLOADS[name]
-    texts = [sys.modules[workload.__module__].__doc__ or name, MESSAGES_HELP]
-    if workload.service:
-        texts.append(SERVICE_HELP.replace("SERVICE", workload.service))
-    return "\n".join(texts)
+def _discover() -> Iterator[type[Workload]]:
+    """Yields each Workload subclass in this package that has a name."""
+    for module_info in pkgutil.iter_modules(__path__):
+        module = importlib.import_module(f"{__name__}.{module_info.name}")
+        for _, member in inspect.getmembers(module, inspect.isclass):
+            is_defined_here = member.__module__ == module.__name__
+            if is_defined_here and issubclass(member, Workload) and hasattr(member, "name"):
+                yield member
 
 
-def expected_reply(request: Body, name: str = "") -> str:
-    """Returns the body of a reply to `request` as JSON, with the example values of a workload."""
-    type, text = f"{request['type']}_ok", description(name) if name else ""
-    example = re.search(rf'^ +{{"type": "{re.escape(type)}"(, .*)}}$', text, re.MULTILINE)
-    return (
-        f'{{"type": "{type}"{example[1] if example else ""}, "in_reply_to": {request["msg_id"]}}}'
-    )
-
-
-def matching_workloads(ops: Sequence[Op]) -> list[str]:
-    """Returns the names of the workloads that could have produced the start of a history."""
-    first_ops = clients(ops[:MAX_SAMPLE_EVENTS])
-    return [name for name, workload in WORKLOADS.items() if all(map(workload.has, first_ops))]
+WORKLOADS: Mapping[str, type[Workload]] = {workload.name: workload for workload in _discover()}
 
 
 def workload_of(options: Options) -> type[Workload]:
     return WORKLOADS[options.workload]
 
 
+def matching_workloads(ops: Sequence[Op]) -> list[str]:
+    """Returns the names of the workloads that could have produced the start of a history."""
+    sample = clients(ops[:MAX_SAMPLE_EVENTS])
+    return [name for name, workload in WORKLOADS.items() if all(map(workload.matches, sample))]
+
+
 def client_timeout(options: Options) -> float:
-    """Returns the seconds for which a client waits for a reply."""
+    """Returns how long a client waits for a reply, in seconds."""
     return workload_of(options).timeout or max(1.0, 10 * options.latency / 1000)
 
 
+def description(name: str) -> str:
+    """Returns a workload's help text."""
+    workload = WORKLOADS[name]
+    sections = [sys.modules[workload.__module__].__doc__ or name, PROTOCOL_HELP]
+    if workload.service:
+        sections.append(SERVICE_HELP.replace("SERVICE", workload.service))
+    return "\n".join(sections)
+
+
+def expected_reply(request: Body, name: str = "") -> str:
+    """Returns an example reply to `request` as JSON, taken from the named workload's help text."""
+    type, text = f"{request['type']}_ok", description(name) if name else ""
+    example = re.search(rf'^ +{{"type": "{re.escape(type)}"(, .*)}}$', text, re.MULTILINE)
+    fields = example[1] if example else ""
+    return f'{{"type": "{type}"{fields}, "in_reply_to": {request["msg_id"]}}}'
+
+
 def check_history(
-    name: str, ops: Sequence[Op], settings: Settings | None = None, cut_short: bool = False
+    name: str, ops: Sequence[Op], settings: Settings | None = None, stopped_early: bool = False
 ) -> Verdict:
-    """Checks a history of this workload; see `history_verdict`."""
-    return history_verdict(WORKLOADS[name](random.Random(), settings or Settings()), ops, cut_short)
+    """Checks a history with the named workload's checker. See `history_verdict`."""
+    workload = WORKLOADS[name](random.Random(), settings or Settings())
+    return history_verdict(workload, ops, stopped_early)
 
 
 def check_run(record: Record) -> Verdict:
-    """Checks a run with the checker of its workload; see `run_verdict`."""
+    """Checks a finished run with its workload's checker. See `run_verdict`."""
     return run_verdict(record, workload_of(record.options)(random.Random(), record.options))

@@ -1,4 +1,4 @@
-"""broadcast: a node that gets a message spreads it to all nodes.
+"""broadcast: a message sent to one node must reach all nodes.
 
     {"type": "topology", "topology": {"n0": ["n1"], "n1": ["n0"]}}
     {"type": "topology_ok"}
@@ -9,40 +9,45 @@
     {"type": "read"}
     {"type": "read_ok", "messages": [5, 7]}
 
-Each node gets the topology once, before the first operation. It suggests
-neighbours for each node. A node may use them or not.
+Each node receives the topology once, before the first operation. It suggests
+neighbours for each node, which nodes are free to ignore.
 
-Messages are integers, and all are different. A read asks for all messages that
-the node has got so far, in any order.
+Messages are unique integers. A read returns all messages that the node has
+received so far, in any order.
 
-No acknowledged message may be lost. At the end all faults are over, the nodes
-have 10 s to recover, and every client reads. Then each message that got a
-broadcast_ok must be there.
+No acknowledged message may be lost. At the end of the run all faults stop, the
+nodes get 10 s to recover, and every client reads. These final reads must include
+every acknowledged message.
 
-The stable latency of a message is the time from its broadcast_ok until the last
-read that lacks it has begun.
+A message's stable latency is the time from its broadcast_ok to the start of the
+last read that did not return it.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from workbench.model.protocol import Client
-from workbench.workloads.g_set import GrowingSet
+from workbench.workloads.g_set import SetWorkload
 from workbench.workloads.workload import expect_list
 
 
-class Broadcast(GrowingSet):
-    """Broadcasts the messages 0, 1, 2, ..., and reads as often."""
-
+class Broadcast(SetWorkload):
     name = "broadcast"
-    adds = "broadcast"
+    add_f = "broadcast"
     reads = frozenset({"read"})
 
     async def set_up(self, client: Client, node_ids: Sequence[str]) -> None:
-        topology = TOPOLOGIES[self.settings.topology](node_ids)
+        neighbours, count = TOPOLOGIES[self.settings.topology], len(node_ids)
+        topology = {
+            node: [node_ids[other] for other in neighbours(index, count) if 0 <= other < count]
+            for index, node in enumerate(node_ids)
+        }
+        if self.settings.topology == "line" and count == 1:
+            topology = {}  # as in Maelstrom
         await client.call("topology", {"topology": topology})
 
     async def broadcast(self, client: Client, message: int) -> int:
@@ -54,61 +59,36 @@ class Broadcast(GrowingSet):
         return expect_list(await client.call("read", {}, "messages"), "messages")
 
 
-Topology = dict[str, list[str]]
+# A topology maps a node's index and the node count to the indices of its neighbours, in Maelstrom's
+# order (maelstrom.workload.broadcast). Indices that are out of range are dropped.
 
 
-def line(nodes: Sequence[str]) -> Topology:
-    """Links each node to the one before and the one after it. A single node is left out."""
-    last = len(nodes) - 1
-    if not last:
-        return {}
-    return _topology(nodes, lambda i: [other for other in (i - 1, i + 1) if 0 <= other <= last])
+def _line(index: int, count: int) -> list[int]:
+    return [index - 1, index + 1]
 
 
-def grid(nodes: Sequence[str]) -> Topology:
-    """Fills the rows of a square, and links each node to those below, above, right and left."""
-    side = math.ceil(math.sqrt(len(nodes)))
-
-    def neighbours(i: int) -> list[int]:
-        column, candidates = i % side, [i + side, i - side]
-        if column < side - 1:
-            candidates.append(i + 1)
-        if column > 0:
-            candidates.append(i - 1)
-        return [other for other in candidates if 0 <= other < len(nodes)]
-
-    return _topology(nodes, neighbours)
+def _grid(index: int, count: int) -> list[int]:
+    side = math.ceil(math.sqrt(count))
+    right = [index + 1] if index % side < side - 1 else []
+    left = [index - 1] if index % side > 0 else []
+    return [index + side, index - side, *right, *left]
 
 
-def total(nodes: Sequence[str]) -> Topology:
-    """Links each node to all others."""
-    return _topology(nodes, lambda i: [other for other in range(len(nodes)) if other != i])
+def _tree(index: int, count: int, fanout: int) -> list[int]:
+    parent, first_child = (index - 1) // fanout, fanout * index + 1
+    return [parent, *range(first_child, first_child + fanout)]
 
 
-def tree(branches: int) -> Callable[[Sequence[str]], Topology]:
-    """Returns a function that links each node to its parent and its children."""
-
-    def make(nodes: Sequence[str]) -> Topology:
-        def neighbours(i: int) -> list[int]:
-            children = range(branches * i + 1, min(branches * (i + 1) + 1, len(nodes)))
-            parents = [(i - 1) // branches] if i > 0 else []
-            return [*parents, *children]
-
-        return _topology(nodes, neighbours)
-
-    return make
+def _total(index: int, count: int) -> list[int]:
+    return [other for other in range(count) if other != index]
 
 
-def _topology(nodes: Sequence[str], neighbours: Callable[[int], list[int]]) -> Topology:
-    return {node: [nodes[other] for other in neighbours(i)] for i, node in enumerate(nodes)}
-
-
-TOPOLOGIES: Mapping[str, Callable[[Sequence[str]], Topology]] = {
-    "line": line,
-    "grid": grid,
-    "tree": tree(2),
-    "tree2": tree(2),
-    "tree3": tree(3),
-    "tree4": tree(4),
-    "total": total,
+TOPOLOGIES: Mapping[str, Callable[[int, int], list[int]]] = {
+    "line": _line,
+    "grid": _grid,
+    "tree": partial(_tree, fanout=2),
+    "tree2": partial(_tree, fanout=2),
+    "tree3": partial(_tree, fanout=3),
+    "tree4": partial(_tree, fanout=4),
+    "total": _total,
 }

@@ -1,4 +1,4 @@
-"""g-counter: a counter that only grows. All nodes together keep one counter.
+"""g-counter: a grow-only counter, shared by all nodes.
 
     {"type": "add", "delta": 3}
     {"type": "add_ok"}
@@ -6,12 +6,11 @@
     {"type": "read"}
     {"type": "read_ok", "value": 12}
 
-A delta is an integer, 0 or more.
+Deltas are non-negative integers.
 
-Only the last reads are judged. At the end all faults are over, the nodes have
-10 s to recover, and every client reads. Each must find the sum of all deltas
-that got an add_ok. A delta whose add got an error or no reply may be in the sum
-or not.
+Only the final reads decide the verdict. At the end of the run all faults stop, the
+nodes get 10 s to recover, and every client reads. Each read must return the sum of
+all acknowledged deltas. An add that failed or timed out may or may not be included.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ from workbench.workloads.pn_counter import PnCounter
 
 
 class GCounter(PnCounter):
-    """Does pn-counter's operations without the negative adds, so two of three are reads."""
+    """Filters out pn-counter's negative adds, so about two thirds of the operations are reads."""
 
     name = "g-counter"
 
-    def draw(self) -> tuple[str, int | None]:
+    def generate_op(self) -> tuple[str, int | None]:
         while True:
-            f, value = super().draw()
+            f, value = super().generate_op()
             if value is None or value > 0:
                 return f, value

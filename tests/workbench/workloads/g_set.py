@@ -1,4 +1,4 @@
-"""g-set: a set that only grows.
+"""g-set: a grow-only set, shared by all nodes.
 
     {"type": "add", "element": 7}
     {"type": "add_ok"}
@@ -6,12 +6,12 @@
     {"type": "read"}
     {"type": "read_ok", "value": [5, 7]}
 
-Elements are integers, and all are different. A read asks for all elements that
-the node knows, in any order.
+Elements are unique integers. A read returns all elements that the node knows of,
+in any order.
 
-No acknowledged element may be lost. At the end all faults are over, the nodes
-have 10 s to recover, and every client reads. Then each element that got an
-add_ok must be there.
+No acknowledged element may be lost. At the end of the run all faults stop, the
+nodes get 10 s to recover, and every client reads. These final reads must include
+every acknowledged element.
 """
 
 from __future__ import annotations
@@ -26,59 +26,57 @@ from workbench.model.history import Op
 from workbench.model.options import Settings
 from workbench.model.protocol import Client
 from workbench.model.verdict import Verdict
-from workbench.workloads.workload import FINAL_MARK, Do, Workload, expect_list
+from workbench.workloads.workload import FINAL, Perform, Workload, expect_list
 
 
-class GrowingSet(Workload):
-    """Adds the elements 0, 1, 2, ..., and reads as often."""
+class SetWorkload(Workload):
+    """The base of g-set and broadcast: an even mix of reads and of adds of 0, 1, 2, ..."""
 
     final_operation = "read"
-    adds: ClassVar[str]  # the name of the operation that adds an element
+    add_f: ClassVar[str]  # the name of the operation that adds an element
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         super().__init__(rng, settings)
-        self._size = 0  # the next element
-        self.acknowledged = set[int]()
+        self._element_count = 0
+        self.acknowledged: set[int] = set()
 
-    def draw(self) -> tuple[str, int | None]:
+    def generate_op(self) -> tuple[str, int | None]:
         if self.random.random() < 0.5:
-            self._size += 1
-            return self.adds, self._size - 1
+            self._element_count += 1
+            return self.add_f, self._element_count - 1
         return "read", None
 
-    async def finish(self, threads: Sequence[Do]) -> None:
-        """Does the final reads on all threads at once, and again in turn if they hide a loss.
+    async def finish(self, threads: Sequence[Perform]) -> None:
+        """Runs the final reads concurrently, and repeats them if their order hides a loss.
 
-        An element is lost if the read that begins last lacks it. In Maelstrom chance decides which
-        thread that is, so a node that lacks elements may pass. So if the last answer is complete,
-        but another one is not, the threads read again, the one with the fewest elements last.
+        The checker considers an element lost only if the last read lacks it. Maelstrom leaves that
+        order to chance, so a node that is missing elements may pass. If the last read is complete
+        but another is not, the threads read again one by one, ending with the smallest set.
         """
-        reads = await asyncio.gather(*[do("read", None, FINAL_MARK) for do in threads])
-        answers = [
-            (self._elements(op), do)
-            for op, do in zip(reads, threads, strict=True)
-            if op.type == "ok"
+        reads = await asyncio.gather(*[perform("read", None, FINAL) for perform in threads])
+        results = [
+            (self._added_elements(read), perform)
+            for read, perform in zip(reads, threads, strict=True)
+            if read.type == "ok"
         ]
-        sets = [elements for elements, _ in answers]
-        union = self.acknowledged.union(*sets)
-        if sets and sets[-1] == union and any(elements != union for elements in sets):
-            for _, do in sorted(answers, key=lambda answer: -len(answer[0])):
-                await do("read", None, FINAL_MARK)
+        sets = [elements for elements, _ in results]
+        complete = self.acknowledged.union(*sets)
+        if sets and sets[-1] == complete and any(elements != complete for elements in sets):
+            for _, perform in sorted(results, key=lambda result: -len(result[0])):
+                await perform("read", None, FINAL)
 
-    def _elements(self, read: Op) -> set[int]:
-        """Returns the elements in a read's answer, without those that nobody has added."""
-        elements = {element for element in read.value or () if type(element) is int}
-        return elements & {*range(self._size)}
+    def _added_elements(self, read: Op) -> set[int]:
+        """Returns the elements of a read, ignoring any that no client added."""
+        integers = {element for element in read.value or () if type(element) is int}
+        return integers.intersection(range(self._element_count))
 
     def check(self, history: Sequence[Op]) -> Verdict:
         return set_full.check(history)
 
 
-class GSet(GrowingSet):
-    """Adds the elements 0, 1, 2, ..., and reads as often."""
-
+class GSet(SetWorkload):
     name = "g-set"
-    adds = "add"
+    add_f = "add"
     catches_errors = False
 
     async def add(self, client: Client, element: int) -> int:

@@ -1,4 +1,4 @@
-"""kafka: a log of messages for each key. A node gives each message an offset in its log.
+"""kafka: an append-only log of messages for each key.
 
     {"type": "send", "key": "9", "msg": 4}
     {"type": "send_ok", "offset": 0}
@@ -12,28 +12,26 @@
     {"type": "list_committed_offsets", "keys": ["9"]}
     {"type": "list_committed_offsets_ok", "offsets": {"9": 1}}
 
-- send appends a message to the log of a key. Its offset is higher than those
-  before it. There may be gaps between offsets.
-- poll asks for messages of some keys, each from an offset on. The reply has
-  pairs of an offset and a message, in the order of the log. It may end anywhere,
-  but must not leave out a message between two others. A key without new messages
-  may be missing.
-- commit_offsets says that the client has processed all messages up to these
-  offsets, and these too.
-- list_committed_offsets asks for the committed offsets. A key without one may be
-  missing.
+- send appends a message to a key's log and returns its offset. Offsets must
+  increase, but may have gaps.
+- poll returns [offset, message] pairs in log order, starting at the given offset
+  for each key. It may return as few as it likes, and may omit keys that have no
+  new messages.
+- commit_offsets records that the client has processed all messages up to and
+  including the given offsets.
+- list_committed_offsets returns the committed offsets. It may omit keys that have
+  none.
 
-What must hold:
+The checker requires that:
 
-- An offset of a key has one message, and a message has one offset.
-- No poll skips a message, or shows one from before the offset that it asks for.
-- Every acknowledged message is polled by some client before the run ends. At the
-  end all faults are over, the nodes have 10 s to recover, and every client polls
-  all keys from offset 0 on, for about 10 s. So polls must be quick, or return
-  many messages at once.
+- Each offset of a key holds one message, and each message has one offset.
+- No poll skips a message or returns one from before the requested offset.
+- Every acknowledged message is eventually polled. At the end of the run all faults
+  stop, the nodes get 10 s to recover, and every client polls all keys from offset 0
+  for up to 10 s. To finish in time, polls must be fast or return many messages.
 
-The results have two more operations. assign: a client chooses the keys that it
-polls. crash: a client, not a node, ends and begins anew.
+The results list two more operations: assign selects the keys that a client polls,
+and crash restarts a client (not a node).
 """
 
 from __future__ import annotations
@@ -48,52 +46,58 @@ from workbench.clock import now, until
 from workbench.model.edn import Keyword
 from workbench.model.history import Op
 from workbench.model.options import Settings
-from workbench.model.protocol import Body, Client, Crashed, Malformed
+from workbench.model.protocol import Client, Crashed, Malformed
 from workbench.model.verdict import Verdict
-from workbench.workloads.txn import Transactions, consists_of
-from workbench.workloads.workload import Do, Invocation, Worker, Workload, expect_integer
+from workbench.workloads.txn import MicroOpGenerator, consists_of
+from workbench.workloads.workload import (
+    Invocation,
+    Perform,
+    Worker,
+    Workload,
+    expect_integer,
+    expect_object,
+)
 
 Offsets = dict[str, int]  # by key
-ASSIGN_PROBABILITY = 1 / 64  # an assign precedes an operation
-CATCH_UP_PROBABILITY = 1 / 3  # an assign also names the keys with unseen messages
-MEAN_CRASH_INTERVAL_SECONDS = 30  # between two crashes of a thread
-MAX_FINAL_POLL_GAP_SECONDS = 0.4  # between the starts of two final polls
+ASSIGN_PROBABILITY = 1 / 64
+CATCH_UP_PROBABILITY = 1 / 3  # that an assign includes all keys with unpolled messages
+MEAN_CRASH_INTERVAL_SECONDS = 30  # per thread
+MAX_FINAL_POLL_INTERVAL_SECONDS = 0.4
 SEND, POLL = Keyword("send"), Keyword("poll")
 
 
 class Kafka(Workload):
-    """Sends the messages 1, 2, 3, ... of each key, and polls as often.
+    """Generates an even mix of sends and polls, with occasional assigns and client crashes.
 
-    The operations and their order are those of jepsen.tests.kafka and maelstrom.workload.kafka.
-    The state of a client is the next offset to poll of each key.
+    This follows jepsen.tests.kafka and maelstrom.workload.kafka. `client.state` maps each assigned
+    key to the next offset to poll.
     """
 
     name = "kafka"
     service = "lin-kv"
-    legend = "crash: a client, not a node, ended and began anew. assign: it chose its keys."
+    legend = "assign selects the keys that a client polls; crash restarts a client, not a node."
     may_all_fail = frozenset({"crash", "debug-topic-partitions"})
     reads = frozenset({"assign"})
     final_operation = "poll"
 
+    def __init__(self, rng: random.Random, settings: Settings) -> None:
+        super().__init__(rng, settings)
+        self._micro_ops = MicroOpGenerator(rng, settings, "send")
+        self._next_micro_op = self._micro_ops.generate()
+        self._next_crash = 0.0  # seconds since the start of the run
+        self._is_final_phase = False
+        # The highest offsets that any client has seen in replies to sends and to polls.
+        self._sent: Offsets = {}
+        self._polled: Offsets = {}
+
     @classmethod
     def supports(cls, f: str) -> bool:
-        """Jepsen's own tests of Kafka have two more operations."""
+        """Also accepts two operations that occur only in Jepsen's own Kafka histories."""
         return super().supports(f) or f in ("subscribe", "txn")
 
     @classmethod
-    def has(cls, op: Op) -> bool:
-        """Returns whether the workload has an operation like this one."""
+    def matches(cls, op: Op) -> bool:
         return cls.supports(op.f) and (op.f != "txn" or consists_of(op, ":send", ":poll"))
-
-    def __init__(self, rng: random.Random, settings: Settings) -> None:
-        super().__init__(rng, settings)
-        self._transactions = Transactions(rng, settings)
-        self._next_micro_op = self._transactions.micro_op("send")
-        self._next_crash = 0.0  # seconds since the start of the run
-        self._is_final_phase = False  # if set, an assign seeks to the beginning of each key
-        # Highest offsets that any client has got: of its own messages, and of polled messages.
-        self._sent: Offsets = {}
-        self._polled: Offsets = {}
 
     def next_invocation(
         self, free: Sequence[Worker], workers: Sequence[Worker], now: float
@@ -106,37 +110,36 @@ class Kafka(Workload):
         f, key, message = self._next_micro_op
         if self.random.random() < ASSIGN_PROBABILITY:
             return self._assignment(worker, str(key))
-        self._next_micro_op = self._transactions.micro_op("send")
+        self._next_micro_op = self._micro_ops.generate()
         if f == "send":
             return Invocation(worker, "send", [[SEND, str(key), message]])
         return Invocation(worker, "poll", [[POLL]])
 
-    def _assignment(self, worker: Worker, key: str) -> Invocation:
-        """Returns an assign of `key`, and sometimes also of the keys with unpolled messages."""
+    def _assignment(self, worker: Worker, next_key: str) -> Invocation:
+        """Assigns `next_key`, and sometimes also the keys with unpolled messages."""
         unseen = {
             key: {Keyword("polled"): self._polled.get(key, -1), Keyword("sent"): sent}
             for key, sent in self._sent.items()
             if sent > self._polled.get(key, -1)
         }
         if not unseen or self.random.random() >= CATCH_UP_PROBABILITY:
-            return Invocation(worker, "assign", [key], {})
-        details = {int(key): unseen[key] for key in sorted_keys(unseen)}
-        keys = [*dict.fromkeys([*unseen, key])]
+            return Invocation(worker, "assign", [next_key], {})
+        details = {int(key): unseen[key] for key in _sorted_keys(unseen)}
+        keys = list(dict.fromkeys([*unseen, next_key]))
         return Invocation(worker, "assign", keys, {Keyword("unseen"): details})
 
     async def crash(self, client: Client, value: None) -> None:
         raise Crashed
 
     async def assign(self, client: Client, keys: list[str]) -> list[str]:
-        """Assigns keys to a client. Maelstrom's client ignores the committed offsets, too."""
-        if not self._is_final_phase:
+        """Selects the keys to poll. In the final phase, also seeks to the start of each log."""
+        if self._is_final_phase:
+            client.state = {}
+        else:  # like Maelstrom's client, validate the committed offsets but do not use them
             reply = await client.call("list_committed_offsets", {"keys": keys}, "offsets")
-            if not isinstance(reply["offsets"], dict):
-                raise Malformed("not-an-object", field="offsets")
-            for key in reply["offsets"]:
+            for key in expect_object(reply, "offsets"):
                 expect_integer(reply["offsets"], key)
-        old_offsets: Offsets = {} if self._is_final_phase else client.state
-        client.state = {key: old_offsets.get(key, 0) for key in keys}
+        client.state = {key: client.state.get(key, 0) for key in keys}
         return keys
 
     async def send(self, client: Client, value: Any) -> Any:
@@ -147,8 +150,11 @@ class Kafka(Workload):
         return [[SEND, key, [offset, message]]]
 
     async def poll(self, client: Client, value: Any) -> Any:
-        reply = await client.call("poll", {"offsets": {**client.state}}, "msgs")
-        messages = _expect_messages(reply)
+        reply = await client.call("poll", {"offsets": dict(client.state)}, "msgs")
+        messages = expect_object(reply, "msgs")
+        for key, pairs in messages.items():
+            if pairs is not None and not _is_log(pairs):
+                raise Malformed("not-a-log", field=key)
         highest = _highest_offsets(messages)
         _merge_max(client.state, {key: offset + 1 for key, offset in highest.items()})
         if commits := {key: offset for key, offset in highest.items() if messages[key]}:
@@ -156,54 +162,39 @@ class Kafka(Workload):
         _merge_max(self._polled, highest)
         return [[POLL, messages]]
 
-    async def finish(self, threads: Sequence[Do]) -> None:
+    async def finish(self, threads: Sequence[Perform]) -> None:
         await asyncio.gather(*map(self._poll_all, threads))
 
-    async def _poll_all(self, do: Do) -> None:
-        """Lets a new client poll all keys from the beginning.
+    async def _poll_all(self, perform: Perform) -> None:
+        """Restarts a client and polls every key from the start (jepsen.tests.kafka/final-polls).
 
-        It stops when its polls have reached the highest known offset of each key, or after as
-        long as the nodes had to recover. Without a known offset there is nothing to do.
+        Stops at the highest known offset of each key, or after `settings.recovery` seconds.
         """
-        targets: Offsets = {}
-        _merge_max(targets, self._sent)
+        targets = dict(self._sent)
         _merge_max(targets, self._polled)
         if not targets:
             return
         self._is_final_phase = True
-        await do("crash")
-        await do("assign", sorted_keys(targets), {Keyword("seek-to-beginning?"): True})
-        start, end = now(), now() + self.settings.recovery
-        while targets and start < end:
+        await perform("crash")
+        await perform("assign", _sorted_keys(targets), {Keyword("seek-to-beginning?"): True})
+        start, deadline = now(), now() + self.settings.recovery
+        while targets and start < deadline:
             await until(start)
-            completion = await do("poll", [[POLL]], {Keyword("poll-ms"): 1000})
-            start = max(now(), start + self.random.uniform(0, MAX_FINAL_POLL_GAP_SECONDS))
-            offsets = _highest_offsets(completion.value[0][1]) if completion.type == "ok" else {}
-            for key, offset in offsets.items():
-                if offset >= targets.get(key, -1):
-                    targets.pop(key, None)
+            completion = await perform("poll", [[POLL]], {Keyword("poll-ms"): 1000})
+            start = max(now(), start + self.random.uniform(0, MAX_FINAL_POLL_INTERVAL_SECONDS))
+            reached = _highest_offsets(completion.value[0][1]) if completion.type == "ok" else {}
+            for key, offset in reached.items():
+                if key in targets and offset >= targets[key]:
+                    del targets[key]
 
     def check(self, history: Sequence[Op]) -> Verdict:
         return kafka.check(history)
 
 
-def _expect_messages(reply: Body) -> dict[str, list[Any] | None]:
-    """Returns the messages of a reply. A list may be null, as in Maelstrom."""
-    messages = reply["msgs"]
-    if not isinstance(messages, dict):
-        raise Malformed("not-an-object", field="msgs")
-    for key, pairs in messages.items():
-        if not is_log(pairs):
-            raise Malformed("not-a-log", field=key)
-    return messages
-
-
-def is_log(pairs: Any) -> bool:
-    """Tells whether a poll may answer this for a key: pairs [offset, message], or null."""
-    return pairs is None or (
-        isinstance(pairs, list)
-        and all(isinstance(pair, list) and len(pair) == 2 for pair in pairs)
-        and all(type(offset) is int for offset, _ in pairs)
+def _is_log(pairs: Any) -> bool:
+    """Whether a value is a list of [offset, message] pairs."""
+    return isinstance(pairs, list) and all(
+        isinstance(pair, list) and len(pair) == 2 and type(pair[0]) is int for pair in pairs
     )
 
 
@@ -221,6 +212,6 @@ def _merge_max(offsets: Offsets, others: Mapping[str, int]) -> None:
         offsets[key] = max(offset, offsets.get(key, offset))
 
 
-def sorted_keys(keys: Mapping[str, Any]) -> list[str]:
-    """Sorts keys, which are numbers, by number."""
+def _sorted_keys(keys: Mapping[str, Any]) -> list[str]:
+    """Sorts decimal strings numerically. Unlike `int`, tolerates any key that a node returns."""
     return sorted(keys, key=lambda key: (len(key), key))

@@ -1,4 +1,4 @@
-"""lin-kv: a key-value store. All nodes together must behave like a single one.
+"""lin-kv: a linearizable key-value store.
 
     {"type": "read", "key": 0}
     {"type": "read_ok", "value": 3}
@@ -9,17 +9,15 @@
     {"type": "cas", "key": 0, "from": 3, "to": 4}
     {"type": "cas_ok"}
 
-Keys and values are integers. A write creates its key if there is none. A cas
-(compare and set) writes `to` if the key's value is `from`. Otherwise it changes
-nothing, and its reply is an error. These are the errors for a key that does not
-exist (for a read, too), and for another value than `from`:
+Keys and values are integers. A write creates the key if necessary. A cas
+(compare-and-set) writes `to` if the current value is `from`, and otherwise returns
+error 22. A read or cas of a key that does not exist returns error 20:
 
-    {"type": "error", "code": 20, "text": "there is no key 0"}
-    {"type": "error", "code": 22, "text": "the value is 5, not 3"}
+    {"type": "error", "code": 20, "text": "key 0 does not exist"}
+    {"type": "error", "code": 22, "text": "expected 3, but found 5"}
 
-The store must be linearizable: each operation seems to take effect at one moment
-between its request and its reply. So a read finds the latest value, whichever
-node answers.
+Each operation must appear to take effect at a single instant between its request
+and its reply. So a read returns the latest value, whichever node serves it.
 """
 
 from __future__ import annotations
@@ -36,16 +34,15 @@ from workbench.model.protocol import Client
 from workbench.model.verdict import Verdict
 from workbench.workloads.workload import Invocation, Worker, Workload
 
-PROCESS_LIMIT = 20  # a key is retired after so many processes, as in Jepsen's register test
+PROCESS_LIMIT = 20  # processes per key; more would make the key too expensive to check
 VALUE_COUNT = 5
 
 
 class LinKv(Workload):
-    """Draws reads, writes and cas, on one key after the other.
+    """Generates reads, writes and cas operations (jepsen.tests.linearizable-register).
 
-    With n nodes, a group of 2n threads works on each key. The first half of a group only reads.
-    The other half writes and does cas, in the ratio of 1 to 2
-    (jepsen.tests.linearizable-register).
+    With n nodes, each group of 2n threads works on one key at a time. The first half of a group
+    only reads. The second half performs one write for every two cas operations.
     """
 
     name = "lin-kv"
@@ -58,17 +55,17 @@ class LinKv(Workload):
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         super().__init__(rng, settings)
         self._group_size = 2 * settings.node_count
-        self._keys: dict[int, int] = {}  # by group of threads: its current key
-        self._processes: dict[int, set[int]] = {}  # by group: processes that used its current key
+        self._keys: dict[int, int] = {}  # each group's current key
+        self._processes: dict[int, set[int]] = {}  # the processes that have used that key
         self._next_key = 0
-        # Operations that start at one moment are all reads, or all updates.
         self._is_read, self._last_time = False, -1.0
 
     def next_invocation(
         self, free: Sequence[Worker], workers: Sequence[Worker], now: float
     ) -> Invocation | None:
-        # Each half keeps its share of the rate, even if its workers are all busy. Reads follow
-        # updates, since a lost update that is soon replaced would never be seen.
+        # Alternate between reads and updates, so that a lost update is observed before it is
+        # overwritten. Operations that start at the same time are of the same kind. If all workers
+        # of that kind are busy, the other kind does not take over their share of the rate.
         if now != self._last_time:
             self._is_read, self._last_time = not self._is_read, now
         candidates = [worker for worker in free if self._is_reader(worker) == self._is_read]
@@ -86,7 +83,7 @@ class LinKv(Workload):
         return worker.thread % self._group_size < self._group_size // 2
 
     def _current_key(self, group: int, workers: Sequence[Worker]) -> int:
-        """Returns a group's key. Replaces the key when too many processes have used it."""
+        """Returns a group's key, moving on to a new one once too many processes have used it."""
         threads = workers[group * self._group_size : (group + 1) * self._group_size]
         active_processes = {worker.process for worker in threads}
         processes = self._processes.get(group, set()) | active_processes

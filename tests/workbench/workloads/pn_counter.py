@@ -1,4 +1,4 @@
-"""pn-counter: a counter that grows and shrinks. All nodes together keep one counter.
+"""pn-counter: a counter that can go up and down, shared by all nodes.
 
     {"type": "add", "delta": -3}
     {"type": "add_ok"}
@@ -6,12 +6,11 @@
     {"type": "read"}
     {"type": "read_ok", "value": 12}
 
-A delta is an integer, and may be negative.
+Deltas are integers, and may be negative.
 
-Only the last reads are judged. At the end all faults are over, the nodes have
-10 s to recover, and every client reads. Each must find the sum of all deltas
-that got an add_ok. A delta whose add got an error or no reply may be in the sum
-or not.
+Only the final reads decide the verdict. At the end of the run all faults stop, the
+nodes get 10 s to recover, and every client reads. Each read must return the sum of
+all acknowledged deltas. An add that failed or timed out may or may not be included.
 """
 
 from __future__ import annotations
@@ -24,19 +23,19 @@ from workbench.model.protocol import Client
 from workbench.model.verdict import Verdict
 from workbench.workloads.workload import Workload, expect_integer
 
-# The numbers to add. Maelstrom also adds 0, and nobody would see whether a node has lost that.
+# Maelstrom also adds 0. It is omitted here because losing such an add cannot be detected.
 DELTAS = -5, -4, -3, -2, -1, 1, 2, 3, 4
 
 
 class PnCounter(Workload):
-    """Adds DELTAS, and reads as often."""
+    """Generates an even mix of adds and reads."""
 
     name = "pn-counter"
     service = "seq-kv"
-    catches_errors = False  # so an add is indeterminate even after a definite error
+    catches_errors = False
     final_operation = "read"
 
-    def draw(self) -> tuple[str, int | None]:
+    def generate_op(self) -> tuple[str, int | None]:
         if self.random.random() < 0.5:
             return "add", self.random.choice(DELTAS)
         return "read", None

@@ -1,9 +1,8 @@
-"""The common part of both workloads of transactions, which are drawn as by Elle (elle/txn.clj)."""
+"""The base of the two transactional workloads, and the micro-op generator that kafka shares."""
 
 from __future__ import annotations
 
 import random
-from abc import abstractmethod
 from collections import Counter
 from typing import Any, ClassVar
 
@@ -13,84 +12,77 @@ from workbench.model.options import Settings
 from workbench.model.protocol import Client, Malformed
 from workbench.workloads.workload import Workload, expect_list
 
-MicroOp = tuple[str, int, int | None]  # f, key and value; a read has no value yet
+MicroOp = tuple[str, int, int | None]  # f, key and value; the value of a read is None
 
 
-class Transactions:
-    """Draws micro-operations: reads and writes, evenly.
+class MicroOpGenerator:
+    """Generates an even mix of reads and writes (elle.txn/wr-txns).
 
-    A few keys are active at a time, and the last of them are used most: the one at position i with
-    a probability of 2^i / (2^N - 1). A key's writes are 1, 2, 3, ... A write to a key that has its
-    maximum of writes replaces the key by a new one, and is drawn again.
+    A few keys are active at a time, and each is twice as likely as the one before it. The values
+    written to a key are 1, 2, 3, ... After --max-writes-per-key of them, a new key replaces it.
     """
 
-    def __init__(self, rng: random.Random, settings: Settings) -> None:
-        self._random = rng
-        self._max_length = settings.max_txn_length
+    def __init__(self, rng: random.Random, settings: Settings, write_f: str) -> None:
+        self._random, self._write_f = rng, write_f
         self._max_writes = settings.max_writes_per_key
-        self._keys = [*range(settings.key_count)]
-        self._write_counts: Counter[int] = Counter()  # by key
+        self._keys = list(range(settings.key_count))
+        self._write_counts: Counter[int] = Counter()
 
-    def draw(self, write: str) -> list[MicroOp]:
-        """Draws a transaction. `write` is the f of a write."""
-        return [self.micro_op(write) for _ in range(self._random.randint(1, self._max_length))]
-
-    def micro_op(self, write: str) -> MicroOp:
-        """Draws a micro-operation."""
+    def generate(self) -> MicroOp:
         while True:
-            place = (self._random.randrange(1, 2 ** len(self._keys))).bit_length() - 1
-            key = self._keys[place]
+            slot = self._random.randrange(1, 2 ** len(self._keys)).bit_length() - 1
+            key = self._keys[slot]
             if self._random.random() < 0.5:
                 return "r", key, None
             if self._write_counts[key] < self._max_writes:
                 self._write_counts[key] += 1
-                return write, key, self._write_counts[key]
-            self._keys[place] = max(self._keys) + 1
+                return self._write_f, key, self._write_counts[key]
+            self._keys[slot] = max(self._keys) + 1
 
 
 def consists_of(txn: Op, *names: str) -> bool:
-    """Returns whether a transaction has no other micro-operations than these."""
-    forms = txn.value if isinstance(txn.value, list) else []
-    return {str(form[0]) for form in forms if isinstance(form, list) and form} <= {*names}
+    """Whether every micro-op of a transaction has one of these names, such as ":r"."""
+    mops = txn.value if isinstance(txn.value, list) else []
+    return all(str(mop[0]) in names for mop in mops if isinstance(mop, list) and mop)
 
 
-class Transactional(Workload):
-    """Sends transactions: lists of reads and writes, each `[f key value]`.
+class TxnWorkload(Workload):
+    """Generates transactions: lists of micro-ops of the form `[f key value]`.
 
-    The value of an ok operation is the transaction in the reply. Like Maelstrom, the checker does
-    not compare it with the request. A difference is a warning.
+    As in Maelstrom, the history records the transaction in the reply, even if it differs from the
+    request. The checker reports a difference as a warning.
     """
 
     reuses_clients = True
-    write: ClassVar[str]  # the f of a write
-    read: ClassVar[str]  # a read in a reply, for an error text
-
-    @classmethod
-    def has(cls, op: Op) -> bool:
-        """Returns whether a transaction has the reads and writes of this workload."""
-        return op.f == "txn" and consists_of(op, ":r", f":{cls.write}")
+    write_f: ClassVar[str]
+    read_syntax: ClassVar[str]  # shown when a reply is malformed
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         super().__init__(rng, settings)
-        self._transactions = Transactions(rng, settings)
+        self._micro_ops = MicroOpGenerator(rng, settings, self.write_f)
 
-    def draw(self) -> tuple[str, Any]:
-        txn = self._transactions.draw(self.write)
-        return "txn", [[Keyword(f), key, value] for f, key, value in txn]
+    @classmethod
+    def matches(cls, op: Op) -> bool:
+        return op.f == "txn" and consists_of(op, ":r", f":{cls.write_f}")
 
-    async def txn(self, client: Client, value: Any) -> Any:
-        txn = [[f.name, key, argument] for f, key, argument in value]
-        reply = await client.call("txn", {"txn": txn}, "txn")
-        return [self._micro_op(form) for form in expect_list(reply, "txn") or ()]
+    def generate_op(self) -> tuple[str, Any]:
+        length = self.random.randint(1, self.settings.max_txn_length)
+        mops = [self._micro_ops.generate() for _ in range(length)]
+        return "txn", [[Keyword(f), key, value] for f, key, value in mops]
 
-    def _micro_op(self, form: Any) -> list[Any]:
-        """Returns a micro-operation of a reply as in a history."""
-        if isinstance(form, list) and len(form) == 3:
-            f, key, value = form
-            if f == self.write or (f == "r" and self.is_read_value(value)):
+    async def txn(self, client: Client, mops: Any) -> Any:
+        request = [[f.name, key, value] for f, key, value in mops]
+        reply = await client.call("txn", {"txn": request}, "txn")
+        return [self._parse_micro_op(mop) for mop in expect_list(reply, "txn") or ()]
+
+    def is_valid_read(self, value: Any) -> bool:
+        """Whether a read's result has the right type. Any value does by default."""
+        return True
+
+    def _parse_micro_op(self, mop: Any) -> list[Any]:
+        """Converts a micro-op from JSON to its form in the history, or raises Malformed."""
+        if isinstance(mop, list) and len(mop) == 3:
+            f, key, value = mop
+            if f == self.write_f or (f == "r" and self.is_valid_read(value)):
                 return [Keyword(f), key, value]
-        raise Malformed("micro-op", micro_op=show(form), read=self.read, write=self.write)
-
-    @abstractmethod
-    def is_read_value(self, value: Any) -> bool:
-        """Returns whether a reply may have this value in a read."""
+        raise Malformed("micro-op", micro_op=show(mop), read=self.read_syntax, write=self.write_f)

@@ -1,10 +1,10 @@
-"""unique-ids: nodes generate ids.
+"""unique-ids: nodes generate globally unique IDs.
 
     {"type": "generate"}
     {"type": "generate_ok", "id": "n0-17"}
 
-No id may come twice, from whichever node. Ids may be strings or numbers, but not
-both in one run.
+No two replies may have the same ID, even if they come from different nodes. IDs
+may be strings or numbers, but one run must not mix the two.
 """
 
 from __future__ import annotations
@@ -20,13 +20,11 @@ from workbench.workloads.workload import Workload
 
 
 class UniqueIds(Workload):
-    """Asks for ids, and expects no id twice."""
-
     name = "unique-ids"
     is_stateful = False
     reuses_clients = True
 
-    def draw(self) -> tuple[str, None]:
+    def generate_op(self) -> tuple[str, None]:
         return "generate", None
 
     async def generate(self, client: Client, value: None) -> Any:

@@ -1,4 +1,4 @@
-"""The base of a workload: what clients do, and what must hold."""
+"""The base class of all workloads."""
 
 from __future__ import annotations
 
@@ -16,21 +16,22 @@ from workbench.model.options import Settings
 from workbench.model.protocol import Body, Client, Malformed
 from workbench.model.verdict import Verdict
 
-FINAL_MARK = {Keyword("final?"): True}  # marks the events of a last read
-Extras = dict[Keyword, Any]  # further entries of both events of an operation
-Do = Callable[..., Awaitable[Op]]  # do(f, value, extras) does an operation, returns its completion
+Extras = dict[Keyword, Any]  # additional entries for an operation's invocation and completion
+FINAL: Extras = {Keyword("final?"): True}
+# `await perform(f, value, extras)` runs an operation on one thread and returns its completion.
+Perform = Callable[..., Awaitable[Op]]
 
 
 @dataclass
 class Worker:
-    """A client thread. After an unknown outcome it goes on as another process."""
+    """A client thread. As in Jepsen, it continues as a new process after an unknown outcome."""
 
     thread: int
     process: int
 
 
 class Invocation(NamedTuple):
-    """An operation to do."""
+    """An operation, and the worker that should run it."""
 
     worker: Worker
     f: str
@@ -39,90 +40,99 @@ class Invocation(NamedTuple):
 
 
 class Workload(ABC):
-    """A kind of test.
+    """Generates operations, performs them, and checks the resulting history.
 
-    `draw` draws an operation: its name f and its value. The coroutine with that name does it:
-    `await workload.read(client, value)` talks to the client's node, and returns the value of the
-    completion. `check` judges the history.
+    A subclass provides:
+
+    - `generate_op`, or `next_invocation` if it also needs to choose the worker.
+    - One coroutine per operation, named after its `f`. For example, `read(client, value)` sends the
+      request and returns the value of the completion.
+    - `check`.
     """
 
-    name: ClassVar[str]
-    # The operations that change nothing. Without a reply they have failed, and are not unknown.
+    name: ClassVar[str]  # the argument of -w
+    # Operations without side effects. If one times out, it is recorded as :fail instead of :info.
     reads: ClassVar[frozenset[str]] = frozenset()
-    # The kinds of operations that may all fail. Every other kind needs at least one ok.
+    # Operations that need never succeed. Every other kind must succeed at least once per run.
     may_all_fail: ClassVar[frozenset[str]] = frozenset()
-    legend: ClassVar[str] = ""  # explains the names of operations in the results
-    service: ClassVar[str] = ""  # the service in which nodes may keep their data; "" for none
-    is_linearizable: ClassVar[bool] = False  # whether each read must find the latest write
-    is_stateful: ClassVar[bool] = True  # whether nodes must remember what clients sent
-    final_operation: ClassVar[str | None] = None  # each thread does it after the recovery
-    timeout: ClassVar[float | None] = 5.0  # seconds; None depends on the latency, as in lin-kv
-    # Whether a client is used again after an unknown outcome. Otherwise it leaves the network, and
-    # a late answer to it breaks the protocol.
+    # The operation with which each thread ends the run, after the nodes have had time to recover.
+    final_operation: ClassVar[str | None] = None
+    # If False, a client leaves the network after an unknown outcome, and a late reply to it is a
+    # protocol violation.
     reuses_clients: ClassVar[bool] = False
-    # Whether clients catch errors. Otherwise any error makes the outcome unknown.
-    catches_errors: ClassVar[bool] = True
-    threads_per_node: ClassVar[int] = 1  # --concurrency is a multiple of this times the nodes
-
-    @classmethod
-    def has(cls, op: Op) -> bool:
-        """Returns whether the workload has an operation like this one."""
-        return cls.supports(op.f)
-
-    @classmethod
-    def supports(cls, f: str) -> bool:
-        """Returns whether `f` names an operation, which is a coroutine that a subclass adds."""
-        is_operation = iscoroutinefunction(getattr(cls, f, None)) and not hasattr(Workload, f)
-        return is_operation or f in cls.may_all_fail
+    catches_errors: ClassVar[bool] = True  # if False, even a definite error is recorded as :info
+    timeout: ClassVar[float | None] = 5.0  # seconds; None derives it from --latency
+    threads_per_node: ClassVar[int] = 1  # the unit of --concurrency, per node
+    is_linearizable: ClassVar[bool] = False  # reads must return the latest write
+    is_stateful: ClassVar[bool] = True  # nodes must remember earlier requests
+    service: ClassVar[str] = ""  # the storage service that --help describes, if any
+    legend: ClassVar[str] = ""  # printed below the table of operations in the summary
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         self.random, self.settings = rng, settings
-        self._next_thread = 0  # where the round robin continues
+        self._next_thread = 0
 
-    async def set_up(  # noqa: B027 (few workloads need it)
-        self, client: Client, node_ids: Sequence[str]
-    ) -> None:
-        """Tells a node what it must know before the first operation."""
+    @classmethod
+    def supports(cls, f: str) -> bool:
+        """Whether `f` is the name of one of this workload's operations."""
+        is_operation = iscoroutinefunction(getattr(cls, f, None)) and not hasattr(Workload, f)
+        return is_operation or f in cls.may_all_fail
 
-    def draw(self) -> tuple[str, Any]:
-        """Draws f and value of an operation, for the worker whose turn it is."""
+    @classmethod
+    def matches(cls, op: Op) -> bool:
+        """Whether this workload could have produced the event."""
+        return cls.supports(op.f)
+
+    async def set_up(self, client: Client, node_ids: Sequence[str]) -> None:  # noqa: B027
+        """Prepares a node for the first operation. Does nothing by default."""
+
+    def generate_op(self) -> tuple[str, Any]:
+        """Returns the `f` and the value of a random operation."""
         raise NotImplementedError
 
     def next_invocation(
         self, free: Sequence[Worker], workers: Sequence[Worker], now: float
     ) -> Invocation | None:
-        """Draws the next operation and its worker; None if only busy workers may do it.
+        """Returns the next operation; None if none of the `free` workers may run it.
 
         `now` is in seconds since the start of the run.
         """
-        return Invocation(self.round_robin(free), *self.draw())
+        return Invocation(self.round_robin(free), *self.generate_op())
 
-    async def finish(self, threads: Sequence[Do]) -> None:
-        """Does the last operations of all threads, when the nodes have recovered."""
-        await asyncio.gather(*[do(self.final_operation, None, FINAL_MARK) for do in threads])
+    async def finish(self, threads: Sequence[Perform]) -> None:
+        """Runs the final operation on all threads."""
+        await asyncio.gather(*[perform(self.final_operation, None, FINAL) for perform in threads])
 
     @abstractmethod
     def check(self, history: Sequence[Op]) -> Verdict:
-        """Judges a history."""
+        """Checks a history of this workload."""
 
     def round_robin(self, free: Sequence[Worker]) -> Worker:
-        """Returns the free worker whose turn it is."""
+        """Returns the next free worker, cycling through the threads in order."""
         worker = next((worker for worker in free if worker.thread >= self._next_thread), free[0])
         self._next_thread = worker.thread + 1
         return worker
 
 
-def expect_list(reply: Body, key: str) -> list[Any] | None:
-    """Returns a list in a reply. Null is allowed, as in Maelstrom."""
-    value = reply[key]
+def expect_list(reply: Body, field: str) -> list[Any] | None:
+    """Returns a field of a reply. Raises Malformed unless it is a list or null."""
+    value = reply[field]
     if value is not None and not isinstance(value, list):
-        raise Malformed("not-a-list", field=key, is_empty_object=value == {})
+        raise Malformed("not-a-list", field=field, is_empty_object=value == {})
     return value
 
 
-def expect_integer(reply: Body, key: str) -> int:
-    """Returns an integer in a reply."""
-    value = reply[key]
-    if type(value) is not int:  # true and 1.0 are no integers
-        raise Malformed("not-an-integer", field=key)
+def expect_integer(reply: Body, field: str) -> int:
+    """Returns a field of a reply. Raises Malformed unless it is an integer."""
+    value = reply[field]
+    if type(value) is not int:  # isinstance would accept booleans
+        raise Malformed("not-an-integer", field=field)
+    return value
+
+
+def expect_object(reply: Body, field: str) -> Body:
+    """Returns a field of a reply. Raises Malformed unless it is an object."""
+    value = reply[field]
+    if not isinstance(value, dict):
+        raise Malformed("not-an-object", field=field)
     return value

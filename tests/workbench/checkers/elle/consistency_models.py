@@ -1,123 +1,159 @@
-"""Consistency models of transactions, and the anomalies that each of them forbids.
+"""Consistency models, and the anomalies that each forbids (elle.consistency-model).
 
-Names are those of Elle 0.2.2 (K. Kingsbury and P. Alvaro, Elle: Inferring isolation anomalies from
-experimental observations, 2020). A model forbids the anomalies of its own row in `_ROWS`, and all
-anomalies of the weaker models in that row. An anomaly thus rules out each model that forbids it,
-and each stronger model.
-
-    >>> sorted(forbidden_anomalies(["read-uncommitted"]))
-    ['G0', 'PL-1-cycle-exists', 'cyclic-versions', 'duplicate-elements']
-    >>> ruled_out({"lost-update"})[0]
-    ['cursor-stability', 'update-atomic']
+A model forbids its own anomalies and those of every weaker model that it implies. So an anomaly
+rules out the model that lists it, and all stronger ones.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import NamedTuple
 
-from workbench.model.history import HistoryError
+from workbench.model.history import HistoryError, shorten
 
-# Each row: model (Adya's name, if it differs), directly weaker models, anomalies that the model
-# forbids in addition to theirs.
-_ROWS = """
-read-uncommitted (PL-1) | | G0 cyclic-versions duplicate-elements PL-1-cycle-exists
-read-committed (PL-2) | read-uncommitted | G1a G1b G1c dirty-update future-read \
-    incompatible-order PL-2-cycle-exists
-monotonic-view (PL-2L) | read-committed |
-monotonic-snapshot-read (PL-MSR) | read-committed |
-monotonic-atomic-view | read-committed |
-read-atomic | monotonic-atomic-view | internal
-causal-cerone | read-atomic |
-prefix | causal-cerone |
-update-atomic | read-atomic | lost-update
-parallel-snapshot-isolation | causal-cerone update-atomic |
-cursor-stability (PL-CS) | read-committed | lost-update
-consistent-view (PL-2+) | cursor-stability monotonic-view | G-single-item
-forward-consistent-view (PL-FCV) | consistent-view |
-update-serializable (PL-3U) | forward-consistent-view |
-repeatable-read (PL-2.99) | cursor-stability monotonic-atomic-view | G-single-item \
-    G-nonadjacent-item G2-item PL-2.99-cycle-exists
-snapshot-isolation (PL-SI) | forward-consistent-view monotonic-atomic-view \
-    monotonic-snapshot-read parallel-snapshot-isolation prefix | G-single-item G-nonadjacent-item \
-    PL-SI-cycle-exists
-view-serializable | |
-serializable (PL-3) | repeatable-read update-serializable snapshot-isolation view-serializable | \
-    PL-3-cycle-exists
-strong-session-read-uncommitted (strong-session-PL-1) | read-uncommitted | G0-process \
-    strong-session-PL-1-cycle-exists
-strong-session-read-committed (strong-session-PL-2) | read-committed \
-    strong-session-read-uncommitted | G1c-process strong-session-PL-2-cycle-exists
-strong-session-snapshot-isolation | snapshot-isolation strong-session-read-committed | \
-    G-single-item-process G-nonadjacent-item-process \
-    strong-session-snapshot-isolation-cycle-exists
-strong-session-serializable | serializable strong-session-snapshot-isolation | G2-item-process \
-    strong-session-serializable-cycle-exists
-strong-read-uncommitted (strong-PL-1) | strong-session-read-uncommitted | G0-realtime \
-    strong-PL-1-cycle-exists
-strong-read-committed (strong-PL-2) | strong-session-read-committed strong-read-uncommitted | \
-    G1c-realtime strong-PL-2-cycle-exists
-strong-snapshot-isolation | strong-session-snapshot-isolation strong-read-committed | \
-    G-single-item-realtime G-nonadjacent-item-realtime strong-snapshot-isolation-cycle-exists
-1SR | |
-session-serializable | 1SR |
-monotonic-reads | |
-monotonic-writes | |
-read-your-writes | |
-writes-follow-reads | |
-PRAM | monotonic-reads monotonic-writes read-your-writes |
-causal | writes-follow-reads PRAM |
-sequential | causal |
-linearizable | sequential |
-strong-serializable (PL-SS) | strong-session-serializable strong-snapshot-isolation linearizable \
-    session-serializable | G2-item-realtime PL-SS-cycle-exists
-"""
 
-WEAKER_MODELS: dict[str, frozenset[str]] = {}  # by model; direct or not
-FORBIDDEN_ANOMALIES: dict[str, frozenset[str]] = {}  # by model
-ADYA_NAMES: dict[str, str] = {}  # by model, where the names differ; both are accepted
-for _row in _ROWS.strip().split("\n"):
-    (_name, *_adya), _below, _anomalies = map(str.split, _row.split("|"))
-    WEAKER_MODELS[_name] = frozenset(_below).union(*(WEAKER_MODELS[model] for model in _below))
-    _inherited = [FORBIDDEN_ANOMALIES[model] for model in _below]
-    FORBIDDEN_ANOMALIES[_name] = frozenset(_anomalies).union(*_inherited)
-    if _adya:
-        ADYA_NAMES[_name] = _adya[0].strip("()")
+class Model(NamedTuple):
+    implies: str = ""  # the next weaker models, separated by spaces
+    forbids: str = ""  # the anomalies that it adds to theirs, separated by spaces
+    adya: str = ""  # its name in Adya's hierarchy, if it has one
 
+
+MODELS = {
+    "read-uncommitted": Model(
+        forbids="G0 cyclic-versions duplicate-elements PL-1-cycle-exists", adya="PL-1"
+    ),
+    "read-committed": Model(
+        implies="read-uncommitted",
+        forbids="G1a G1b G1c dirty-update future-read incompatible-order PL-2-cycle-exists",
+        adya="PL-2",
+    ),
+    "monotonic-view": Model(implies="read-committed", adya="PL-2L"),
+    "monotonic-snapshot-read": Model(implies="read-committed", adya="PL-MSR"),
+    "monotonic-atomic-view": Model(implies="read-committed"),
+    "read-atomic": Model(implies="monotonic-atomic-view", forbids="internal"),
+    "causal-cerone": Model(implies="read-atomic"),
+    "prefix": Model(implies="causal-cerone"),
+    "update-atomic": Model(implies="read-atomic", forbids="lost-update"),
+    "parallel-snapshot-isolation": Model(implies="causal-cerone update-atomic"),
+    "cursor-stability": Model(implies="read-committed", forbids="lost-update", adya="PL-CS"),
+    "consistent-view": Model(
+        implies="cursor-stability monotonic-view", forbids="G-single-item", adya="PL-2+"
+    ),
+    "forward-consistent-view": Model(implies="consistent-view", adya="PL-FCV"),
+    "update-serializable": Model(implies="forward-consistent-view", adya="PL-3U"),
+    "repeatable-read": Model(
+        implies="cursor-stability monotonic-atomic-view",
+        forbids="G-single-item G-nonadjacent-item G2-item PL-2.99-cycle-exists",
+        adya="PL-2.99",
+    ),
+    "snapshot-isolation": Model(
+        implies="forward-consistent-view monotonic-atomic-view monotonic-snapshot-read "
+        "parallel-snapshot-isolation prefix",
+        forbids="G-single-item G-nonadjacent-item PL-SI-cycle-exists",
+        adya="PL-SI",
+    ),
+    "view-serializable": Model(),
+    "serializable": Model(
+        implies="repeatable-read update-serializable snapshot-isolation view-serializable",
+        forbids="PL-3-cycle-exists",
+        adya="PL-3",
+    ),
+    "strong-session-read-uncommitted": Model(
+        implies="read-uncommitted",
+        forbids="G0-process strong-session-PL-1-cycle-exists",
+        adya="strong-session-PL-1",
+    ),
+    "strong-session-read-committed": Model(
+        implies="read-committed strong-session-read-uncommitted",
+        forbids="G1c-process strong-session-PL-2-cycle-exists",
+        adya="strong-session-PL-2",
+    ),
+    "strong-session-snapshot-isolation": Model(
+        implies="snapshot-isolation strong-session-read-committed",
+        forbids="G-single-item-process G-nonadjacent-item-process "
+        "strong-session-snapshot-isolation-cycle-exists",
+    ),
+    "strong-session-serializable": Model(
+        implies="serializable strong-session-snapshot-isolation",
+        forbids="G2-item-process strong-session-serializable-cycle-exists",
+    ),
+    "strong-read-uncommitted": Model(
+        implies="strong-session-read-uncommitted",
+        forbids="G0-realtime strong-PL-1-cycle-exists",
+        adya="strong-PL-1",
+    ),
+    "strong-read-committed": Model(
+        implies="strong-session-read-committed strong-read-uncommitted",
+        forbids="G1c-realtime strong-PL-2-cycle-exists",
+        adya="strong-PL-2",
+    ),
+    "strong-snapshot-isolation": Model(
+        implies="strong-session-snapshot-isolation strong-read-committed",
+        forbids="G-single-item-realtime G-nonadjacent-item-realtime "
+        "strong-snapshot-isolation-cycle-exists",
+    ),
+    "1SR": Model(),
+    "session-serializable": Model(implies="1SR"),
+    "monotonic-reads": Model(),
+    "monotonic-writes": Model(),
+    "read-your-writes": Model(),
+    "writes-follow-reads": Model(),
+    "PRAM": Model(implies="monotonic-reads monotonic-writes read-your-writes"),
+    "causal": Model(implies="writes-follow-reads PRAM"),
+    "sequential": Model(implies="causal"),
+    "linearizable": Model(implies="sequential"),
+    "strong-serializable": Model(
+        implies="strong-session-serializable strong-snapshot-isolation linearizable "
+        "session-serializable",
+        forbids="G2-item-realtime PL-SS-cycle-exists",
+        adya="PL-SS",
+    ),
+}
 ALIASES = {
     "strict-serializable": "strong-serializable",
     "conflict-serializable": "serializable",
     "ROLA": "update-atomic",
-    **{adya: name for name, adya in ADYA_NAMES.items()},
+    **{model.adya: name for name, model in MODELS.items() if model.adya},
 }
 
 
 def model_name(name: str) -> str:
-    """Returns the name in `_ROWS` of a model with any name. Raises HistoryError for others."""
-    model = ALIASES.get(name, name)
-    if model not in WEAKER_MODELS:
-        names = ", ".join(sorted({*WEAKER_MODELS, *ALIASES}))
-        raise HistoryError(f"there is no consistency model {name[:80]}; there are: {names}")
-    return model
+    """Resolves an alias to a key of MODELS. Raises HistoryError for an unknown model."""
+    if name not in MODELS and name not in ALIASES:
+        names = ", ".join(sorted({*MODELS, *ALIASES}))
+        raise HistoryError(f"unknown consistency model {shorten(name, 80)}; choose from: {names}")
+    return ALIASES.get(name, name)
 
 
-def forbidden_anomalies(models: Iterable[str]) -> frozenset[str]:
-    """Returns the anomalies that at least one of the models forbids."""
-    return frozenset().union(*(FORBIDDEN_ANOMALIES[model_name(model)] for model in models))
+def weaker_than(models: Iterable[str]) -> set[str]:
+    """Returns the models that any of `models` implies, directly or indirectly."""
+    direct = {weaker for model in models for weaker in MODELS[model].implies.split()}
+    return direct | weaker_than(direct) if direct else set()
 
 
-def weaker_than(models: Iterable[str]) -> frozenset[str]:
-    """Returns the models that are weaker than at least one of the given ones."""
-    return frozenset().union(*(WEAKER_MODELS[model] for model in models))
+def forbidden_anomalies(models: Iterable[str]) -> set[str]:
+    """Returns the anomalies that any of `models` forbids. Accepts aliases."""
+    names = set(map(model_name, models))
+    return {type for name in names | weaker_than(names) for type in MODELS[name].forbids.split()}
 
 
-def impossible_models(anomalies: Iterable[str]) -> set[str]:
-    """Returns the models that forbid at least one of the anomalies."""
+WEAKER_MODELS = {model: weaker_than([model]) for model in MODELS}
+FORBIDDEN_ANOMALIES = {model: forbidden_anomalies([model]) for model in MODELS}
+
+
+def violated_models(anomalies: Iterable[str]) -> set[str]:
+    """Returns the models that forbid any of the anomalies."""
     types = set(anomalies)
-    return {model for model, forbids in FORBIDDEN_ANOMALIES.items() if types & forbids}
+    return {model for model, forbidden in FORBIDDEN_ANOMALIES.items() if types & forbidden}
 
 
-def ruled_out(anomalies: Iterable[str]) -> tuple[list[str], list[str]]:
-    """Returns Elle's `:not` and `:also-not`: the weakest models ruled out, and all others."""
-    models = impossible_models(anomalies)
-    weakest = {model for model in models if not models & WEAKER_MODELS[model]}
-    return sorted(weakest), sorted(models - weakest)
+def boundary(anomalies: Iterable[str]) -> tuple[list[str], list[str]]:
+    """Returns Elle's `:not` and `:also-not`: the weakest violated models, and the other ones."""
+    violated = violated_models(anomalies)
+    weakest = {model for model in violated if not violated & WEAKER_MODELS[model]}
+    return sorted(weakest), sorted(violated - weakest)
+
+
+def cycle_exists_type(model: str) -> str:
+    """Returns Elle's name for an unclassified cycle that violates the model."""
+    return f"{MODELS[model].adya or model}-cycle-exists"

@@ -1,62 +1,246 @@
-"""Searches a graph of transactions for cycles of each type. elle.py says what the types mean.
+"""The dependency graph of a history's transactions, and the search for its cycles.
 
-The search works on one strongly connected component at a time, since a cycle cannot leave it.
-It takes time linear in the number of edges, for each model.
+| edge     | T1 precedes T2 because                                   |
+|----------|----------------------------------------------------------|
+| ww       | T2 overwrote (or appended after) a version that T1 wrote |
+| wr       | T2 read a version that T1 wrote                          |
+| rw       | T2 overwrote (or appended after) a version that T1 read  |
+| process  | the same process ran T1, then T2                         |
+| realtime | T1 completed before T2 was invoked                       |
+
+A cycle is classified by its edges (A. Adya, Weak consistency, 1999; elle.txn/cycle-anomaly-specs).
+Its type gets the suffix `-process` or `-realtime` if it needs such an edge.
+
+| type               | edges                             |
+|--------------------|-----------------------------------|
+| G0                 | only ww                           |
+| G1c                | ww, and at least one wr           |
+| G-single-item      | exactly one rw                    |
+| G-nonadjacent-item | several rw, never two in a row    |
+| G2-item            | several rw, two of them in a row  |
+
+Each strongly connected component is searched separately, in linear time per consistency model.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from itertools import pairwise
 from typing import Any, NamedTuple, TypeVar
 
-from workbench.checkers.elle.consistency_models import WEAKER_MODELS
-from workbench.model.history import Pair
+from workbench.checkers.elle.consistency_models import MODELS, WEAKER_MODELS, cycle_exists_type
+from workbench.model.finding import Finding
+from workbench.model.history import Op, Pair
+from workbench.model.verdict import reason
 
+# Edge labels. An edge may have several, so they form a bit mask.
 WW, WR, RW, PROCESS, REALTIME = 1, 2, 4, 8, 16
-EDGE_NAMES = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "realtime"}
+LABEL_NAMES = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "realtime"}
+
+ISOLATION_EDGES = {
+    "read-uncommitted": WW,
+    "read-committed": WW | WR,
+    "snapshot-isolation": WW | WR,  # see `_allows_rw`
+    "repeatable-read": WW | WR | RW,
+    "serializable": WW | WR | RW,
+}
+# For each model that is defined by cycles, the edges that must not form one. Weaker models first.
+CYCLE_EDGES = {
+    prefix + level: edges | ordering
+    for prefix, ordering in {"": 0, "strong-session-": PROCESS, "strong-": REALTIME}.items()
+    for level, edges in ISOLATION_EDGES.items()
+    if prefix + level in MODELS
+}
 
 Node = TypeVar("Node", bound=Hashable)
-# Edges by their first and second vertex. An edge is a set of reasons: a sum of WW, WR, ...
-Adjacency = dict[int, dict[int, int]]
+Edges = dict[int, dict[int, int]]  # label masks, by source and target vertex
 
 
-class Access(NamedTuple):
-    """The key and the versions that make one transaction depend on another."""
+class Dependency(NamedTuple):
+    """The evidence for a ww, wr or rw edge from T1 to T2."""
 
     key: Any
-    version: Any  # the version that the first transaction wrote or read
-    after: Any = None  # the next version, which the second transaction wrote; None if it read
-    unread: bool = False  # whether no read shows `after`
+    version: Any  # the version that T1 wrote or read
+    next_version: Any = None  # the version that T2 wrote; None for a wr edge
+    is_unread: bool = False  # no read observed `next_version`
 
 
 class Graph:
-    """The dependency graph of transactions. A vertex is the index of a completion."""
+    """A dependency graph. Each vertex is the history index of a transaction's completion."""
 
-    def __init__(self, pairs: Iterable[Pair], labels: Sequence[int]) -> None:
-        self.pairs = {pair.completion.index: pair for pair in pairs}
-        self.labels = (*labels, PROCESS, REALTIME)  # an edge is named after its first reason here
-        self.out: Adjacency = {vertex: {} for vertex in self.pairs}
-        self.why: dict[tuple[int, int, int], Access] = {}  # by vertices and reason
-        self.empty = True
+    def __init__(self, transactions: Iterable[Pair], precedence: Sequence[int]) -> None:
+        """An edge with several labels is reported under the one that is first in `precedence`."""
+        self.transactions = {pair.completion.index: pair for pair in transactions}
+        self.precedence = (*precedence, PROCESS, REALTIME)
+        self.edges: Edges = {vertex: {} for vertex in self.transactions}
+        self.dependencies: dict[tuple[int, int, int], Dependency] = {}  # by source, target, label
+        self.is_empty = True
 
     def link(
-        self, before: int, after: int, reason: int, why: Access | None = None, loops: bool = False
+        self,
+        source: int,
+        target: int,
+        label: int,
+        dependency: Dependency | None = None,
+        allow_loop: bool = False,
     ) -> None:
-        """Adds an edge. Leaves out edges from a transaction to itself, unless `loops` is True."""
-        if before != after or loops:
-            self.out[before][after] = self.out[before].get(after, 0) | reason
-            self.empty = False
-            if why:
-                self.why.setdefault((before, after, reason), why)
+        """Adds an edge. An edge from a transaction to itself is ignored unless `allow_loop`."""
+        if source != target or allow_loop:
+            self.edges[source][target] = self.edges[source].get(target, 0) | label
+            self.is_empty = False
+            if dependency:
+                self.dependencies.setdefault((source, target, label), dependency)
 
-    def reasons(self, cycle: Sequence[int]) -> list[int]:
-        """Returns the reason after which each edge of a cycle is named."""
-        edges = zip(cycle, [*cycle[1:], cycle[0]], strict=True)
-        return [
-            next(label for label in self.labels if self.out[before][after] & label)
-            for before, after in edges
-        ]
+    def link_processes(self) -> None:
+        """Links the consecutive ok transactions of each process (elle.core/process-graph)."""
+        latest: dict[int | str, int] = {}
+        for vertex, (op, _) in self.transactions.items():
+            if op.type == "ok":
+                if op.process in latest:
+                    self.link(latest[op.process], vertex, PROCESS)
+                latest[op.process] = vertex
+
+    def link_realtime(self, ops: Iterable[Op]) -> None:
+        """Links each ok transaction to those invoked after it completed (elle.core/realtime-graph).
+
+        Edges that follow by transitivity are omitted. A transaction without an invocation may have
+        begun at any time, so it gets no incoming edges.
+        """
+        vertices = {pair.invocation.index: vertex for vertex, pair in self.transactions.items()}
+        frontier: dict[int, None] = {}  # ordered set of the latest completed transactions
+        predecessors: dict[int, list[int]] = {}
+        for op in ops:
+            if op.type == "ok":
+                for superseded in predecessors.get(op.index, ()):
+                    frontier.pop(superseded, None)
+                frontier[op.index] = None
+            elif op.type == "invoke" and op.index in vertices:
+                predecessors[vertices[op.index]] = list(frontier)
+                for earlier in frontier:
+                    self.link(earlier, vertices[op.index], REALTIME)
+            elif op.type == "invoke" and frontier:
+                # Elle also links failed and incomplete transactions, though no cycle can use them.
+                self.is_empty = False
+
+    def label(self, source: int, target: int) -> int:
+        """Returns the label under which an edge is reported."""
+        return next(label for label in self.precedence if self.edges[source][target] & label)
+
+
+def cycle_anomalies(graph: Graph) -> Iterator[Finding]:
+    """Yields, for each component, the weakest models that it violates and cycles that prove it."""
+    for component in _cyclic_subgraphs(graph.edges):
+        by_model: dict[str, list[int]] = {}
+        for model, mask in CYCLE_EDGES.items():
+            is_implied = by_model.keys() & WEAKER_MODELS[model]
+            if not is_implied and (cycle := _violating_cycle(component, model)):
+                by_model[model] = cycle
+                yield reason(
+                    "cycle-exists",
+                    type=cycle_exists_type(model),
+                    model=model,
+                    indices=sorted(cycle),
+                    edges=[name for label, name in LABEL_NAMES.items() if mask & label],
+                    allows_rw=_allows_rw(model),
+                )
+        # Prefer a G-single cycle that needs no process or real-time edges.
+        g_single = _g_single_cycle(component, WW | WR) or _g_single_cycle(component, ~RW)
+        distinct = {frozenset(cycle): cycle for cycle in [*by_model.values(), g_single] if cycle}
+        for cycle in distinct.values():
+            yield _cycle_finding(graph, cycle)
+
+
+def _cycle_finding(graph: Graph, cycle: Sequence[int]) -> Finding:
+    """Describes a cycle. Each of the finding's "edges" leads to the next transaction.
+
+    An edge is its label's name, followed by the fields of its `Dependency` if it has one.
+    """
+    edges = [(*ends, graph.label(*ends)) for ends in pairwise([*cycle, cycle[0]])]
+    dependencies = [graph.dependencies[edge] for edge in edges if edge in graph.dependencies]
+    return reason(
+        "dependency-cycle",
+        *(graph.transactions[vertex].completion for vertex in cycle),
+        keys=[each.key for each in dependencies],
+        values=[value for each in dependencies for value in (each.version, each.next_version)],
+        type=_cycle_type([label for _, _, label in edges]),
+        edges=[[LABEL_NAMES[edge[2]], *graph.dependencies.get(edge, ())] for edge in edges],
+    )
+
+
+def _cycle_type(labels: Sequence[int]) -> str:
+    if labels.count(RW) == 1:
+        base = "G-single-item"
+    elif RW in labels:
+        base = "G2-item" if (RW, RW) in pairwise([*labels, labels[0]]) else "G-nonadjacent-item"
+    else:
+        base = "G1c" if WR in labels else "G0"
+    if REALTIME in labels:
+        return f"{base}-realtime"
+    return f"{base}-process" if PROCESS in labels else base
+
+
+def _cyclic_subgraphs(edges: Edges) -> Iterator[Edges]:
+    """Yields the subgraph of each strongly connected component with more than one vertex."""
+    for component in components(sorted(edges), lambda vertex: edges[vertex]):
+        if len(component) > 1:
+            members = set(component)
+            yield {
+                source: {
+                    target: mask for target, mask in edges[source].items() if target in members
+                }
+                for source in sorted(component)
+            }
+
+
+def _allows_rw(model: str) -> bool:
+    """Whether a cycle that violates the model may also have rw edges, but never two in a row."""
+    return model.endswith("snapshot-isolation")
+
+
+def _violating_cycle(edges: Edges, model: str) -> list[int]:
+    """Returns a short cycle that violates the model; [] if there is none."""
+    mask, allows_rw = CYCLE_EDGES[model], _allows_rw(model)
+
+    def successors(node: tuple[int, bool]) -> Iterator[tuple[int, bool]]:
+        vertex, may_take_rw = node
+        for target, labels in edges[vertex].items():
+            if labels & mask:
+                yield target, allows_rw
+            if may_take_rw and labels & RW:
+                yield target, False
+
+    groups = components([(vertex, False) for vertex in edges], successors)
+    cyclic = [group for group in groups if len(group) > 1 or group[0] in successors(group[0])]
+    if not cyclic:
+        return []
+    smallest = min(cyclic, key=len)
+    start = min(smallest)
+    return [vertex for vertex, _ in _shortest_path(start, start, successors)]
+
+
+def _g_single_cycle(edges: Edges, mask: int) -> list[int]:
+    """Returns a short cycle of one rw edge and otherwise edges in `mask`; [] if there is none."""
+
+    def successors(vertex: int) -> list[int]:
+        return [target for target, labels in edges[vertex].items() if labels & mask]
+
+    bit = {vertex: 1 << position for position, vertex in enumerate(edges)}
+    reachable: dict[int, int] = {}  # a bit set of vertices, by starting vertex
+    for component in components(edges, successors):
+        reached = sum(bit[vertex] for vertex in component)
+        for vertex in component:
+            for target in successors(vertex):
+                reached |= reachable.get(target, 0)
+        reachable |= dict.fromkeys(component, reached)
+    for source, targets in edges.items():
+        for target, labels in targets.items():
+            if labels & RW and reachable[target] & bit[source]:
+                return [source, *_shortest_path(target, source, successors)]
+    return []
+
+
+# General graph algorithms
 
 
 def components(
@@ -64,157 +248,58 @@ def components(
 ) -> Iterator[list[Node]]:
     """Yields the strongly connected components in reverse topological order.
 
-    This is Tarjan's algorithm, with a stack in place of recursion (R. Tarjan, Depth-first search
-    and linear graph algorithms, 1972).
+    This is Tarjan's algorithm, made iterative because paths can exceed Python's recursion limit
+    (R. Tarjan, Depth-first search and linear graph algorithms, 1972).
     """
-    number: dict[Node, int] = {}
-    low: dict[Node, int] = {}
-    path: list[Node] = []  # visited nodes whose component is not complete
-    on_path: set[Node] = set()
-    work: list[tuple[Node, Iterator[Node]]] = []
+    index: dict[Node, int] = {}
+    lowlink: dict[Node, int] = {}
+    stack: list[Node] = []
+    on_stack: set[Node] = set()
+    frames: list[tuple[Node, Iterator[Node]]] = []
 
     def visit(node: Node) -> None:
-        number[node] = low[node] = len(number)
-        path.append(node)
-        on_path.add(node)
-        work.append((node, iter(successors(node))))
+        index[node] = lowlink[node] = len(index)
+        stack.append(node)
+        on_stack.add(node)
+        frames.append((node, iter(successors(node))))
 
     for root in nodes:
-        if root not in number:
+        if root not in index:
             visit(root)
-        while work:
-            node, rest = work[-1]
-            for after in rest:
-                if after not in number:
-                    visit(after)
+        while frames:
+            node, remaining = frames[-1]
+            for successor in remaining:
+                if successor not in index:
+                    visit(successor)
                     break
-                if after in on_path:
-                    low[node] = min(low[node], number[after])
+                if successor in on_stack:
+                    lowlink[node] = min(lowlink[node], index[successor])
             else:
-                work.pop()
-                if work:
-                    outer = work[-1][0]
-                    low[outer] = min(low[outer], low[node])
-                if low[node] == number[node]:
-                    component = [path.pop()]
+                frames.pop()
+                if frames:
+                    parent, _ = frames[-1]
+                    lowlink[parent] = min(lowlink[parent], lowlink[node])
+                if lowlink[node] == index[node]:
+                    component = [stack.pop()]
                     while component[-1] != node:
-                        component.append(path.pop())
-                    on_path.difference_update(component)
+                        component.append(stack.pop())
+                    on_stack.difference_update(component)
                     yield component
-
-
-def cyclic_subgraphs(out: Adjacency) -> Iterator[Adjacency]:
-    """Yields the subgraph of each strongly connected component with more than one vertex."""
-    for component in components(sorted(out), lambda vertex: out[vertex]):
-        if len(component) > 1:
-            members = set(component)
-            yield {
-                vertex: {after: why for after, why in out[vertex].items() if after in members}
-                for vertex in sorted(component)
-            }
-
-
-# Does a cycle exist?
-
-_EDGES_BY_ISOLATION_LEVEL = {
-    "read-uncommitted": WW,
-    "read-committed": WW | WR,
-    "snapshot-isolation": WW | WR,  # and an rw edge may follow each of these edges
-    "repeatable-read": WW | WR | RW,
-    "serializable": WW | WR | RW,
-}
-# Models in Elle's order, each with the edges whose cycles rule it out.
-CYCLE_EDGES = {
-    time + level: mask | reason
-    for time, reason in {"": 0, "strong-session-": PROCESS, "strong-": REALTIME}.items()
-    for level, mask in _EDGES_BY_ISOLATION_LEVEL.items()
-    if time + level in WEAKER_MODELS
-}
-
-
-def allows_rw(model: str) -> bool:
-    """Tells whether an rw edge may follow each edge in a cycle that rules out the model."""
-    return model.endswith("snapshot-isolation")
-
-
-def cyclic_models(out: Adjacency) -> Iterator[tuple[str, list[int]]]:
-    """Yields each weakest model whose edges have a cycle, with a short cycle."""
-    models: set[str] = set()
-    for model in CYCLE_EDGES:
-        if not models & WEAKER_MODELS[model] and (cycle := _cycle(out, model)):
-            yield model, cycle
-            models.add(model)
-
-
-def _cycle(out: Adjacency, model: str) -> list[int]:
-    """Returns a short cycle of edges that rule out the model; [] if there is none."""
-    mask, rw = CYCLE_EDGES[model], allows_rw(model)
-
-    def successors(position: tuple[int, bool]) -> Iterator[tuple[int, bool]]:
-        vertex, may_take_rw = position
-        for after, reasons in out[vertex].items():
-            if reasons & mask:
-                yield after, rw
-            if may_take_rw and reasons & RW:
-                yield after, False
-
-    candidates = components([(vertex, False) for vertex in out], successors)
-    cyclic = (group for group in candidates if len(group) > 1 or group[0] in successors(group[0]))
-    if not (component := min(cyclic, key=len, default=None)):
-        return []
-    start = min(component)
-    return [vertex for vertex, _ in _shortest_path(start, start, successors)]
-
-
-def g_single_cycle(out: Adjacency) -> list[int]:
-    """Returns a short cycle with exactly one rw edge; [] if there is none."""
-    bits = {vertex: 1 << place for place, vertex in enumerate(out)}
-    for mask in (WW | WR, ~RW):  # prefer a cycle without process and realtime edges
-
-        def successors(vertex: int) -> list[int]:
-            return [after for after, reasons in out[vertex].items() if reasons & mask]  # noqa: B023
-
-        reachable: dict[int, int] = {}  # by vertex: the bits of all vertices that its edges lead to
-        for component in components(out, successors):
-            reached = sum(map(bits.__getitem__, component))
-            for vertex in component:
-                for after in successors(vertex):
-                    reached |= reachable.get(after, 0)
-            reachable |= dict.fromkeys(component, reached)
-        for vertex, edges in out.items():
-            for after, reasons in edges.items():
-                if reasons & RW and reachable[after] & bits[vertex]:
-                    return [vertex, *_shortest_path(after, vertex, successors)]
-    return []
 
 
 def _shortest_path(
     start: Node, end: Node, successors: Callable[[Node], Iterable[Node]]
 ) -> list[Node]:
-    """Returns the shortest path from a node to another or back to itself, without the last node."""
-    came_from: dict[Node, Node] = {}
+    """Returns the shortest non-empty path, without its last node. `end` must be reachable."""
+    parent: dict[Node, Node] = {}
     queue = deque([start])
-    while end not in came_from:
-        for after in successors(node := queue.popleft()):
-            if after not in came_from:
-                came_from[after] = node
-                queue.append(after)
-    path = [came_from[end]]
+    while end not in parent:
+        node = queue.popleft()
+        for successor in successors(node):
+            if successor not in parent:
+                parent[successor] = node
+                queue.append(successor)
+    path = [parent[end]]
     while path[-1] != start:
-        path.append(came_from[path[-1]])
+        path.append(parent[path[-1]])
     return path[::-1]
-
-
-def type_of(reasons: Sequence[int]) -> str:
-    """Returns the type of a cycle with these edges."""
-    rw = reasons.count(RW)
-    if rw == 1:
-        base = "G-single-item"
-    elif rw:
-        pairs = zip(reasons, [*reasons[1:], reasons[0]], strict=True)
-        base = "G2-item" if (RW, RW) in pairs else "G-nonadjacent-item"
-    else:
-        base = "G1c" if WR in reasons else "G0"
-    if REALTIME in reasons:
-        return f"{base}-realtime"
-    return f"{base}-process" if PROCESS in reasons else base

@@ -1,35 +1,24 @@
-"""Checks histories of transactions that read and write registers: Elle's rw-register.
+"""Checks transactions that read and write registers (elle.rw-register).
 
-    [[:w 1 5] [:r 2 nil]]    writes 5 to key 1, and reads key 2
-    [[:w 1 5] [:r 2 7]]      the same, completed: the read returns 7
+    [[:w 1 5] [:r 2 nil]]    write 5 to key 1, then read key 2
+    [[:w 1 5] [:r 2 7]]      its completion
 
-A register shows only its last write, so the order of versions is known in part, from two sources:
+A read reveals only the latest write, so the version order is only partly known:
 
-- Nil is the first version of each key.
-- If a transaction reads a version and then writes the key, its write comes later than that version
-  (`wfr-keys`: writes follow reads).
+- Nil is the first version of every key.
+- Writes follow reads (Elle's `:wfr-keys?`): if a transaction reads a version and then writes the
+  key, its write comes after that version.
 
-Only the first read of a key before the transaction's own writes, and its last write, count: other
-transactions can see no more. Values are unique among the writes of a key.
+Only the *external* reads and writes of committed transactions create dependencies. A read is
+external if it is the transaction's first access to the key, and a write if it is the last write.
+The values written to a key must be unique.
 
-| edge T1 to T2 | when                                                                   |
-|---------------|------------------------------------------------------------------------|
-| wr            | T1 wrote a value that T2 read                                          |
-| ww            | T1 wrote a version, and T2 the next one known                          |
-| rw            | T1 read a version, and T2 wrote the next one known                     |
+Besides cycles (see `graph`) and the anomalies in `transactions`, this checker finds:
 
-Only committed transactions have edges of these kinds.
-
-Anomalies that show without a cycle, besides those in elle.py:
-
-| type            | meaning                                                              |
-|-----------------|----------------------------------------------------------------------|
-| internal        | a read contradicts the transaction's own reads and writes            |
-| cyclic-versions | the versions of a key have no possible order                         |
-
-Elle finds no contradiction in reads of a value that no other transaction wrote, of nil in each key
-that has a value, of nil and then a value, and of most values that were replaced before the
-transaction began. Here they cause a warning.
+| type            | meaning                                                       |
+|-----------------|---------------------------------------------------------------|
+| internal        | a read contradicts the transaction's earlier reads and writes |
+| cyclic-versions | the versions of a key have no consistent order                |
 """
 
 from __future__ import annotations
@@ -39,177 +28,181 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate
-from typing import Any
 
-from workbench.checkers.elle import (
-    Evidence,
-    Versions,
-    decide,
-    non_cycle_anomalies,
-)
-from workbench.checkers.elle.graph import RW, WR, WW, Graph, components
+from workbench.checkers.elle import Inference, check_transactions
+from workbench.checkers.elle.graph import RW, WR, WW, components
 from workbench.checkers.elle.transactions import (
-    Transactions,
+    History,
+    Key,
+    MicroOp,
     Txn,
-    external_mops,
-    show,
-    transactions,
+    Value,
+    Versions,
+    common_anomalies,
 )
 from workbench.model.finding import Finding
-from workbench.model.history import HistoryError, Op, Pair
+from workbench.model.history import HistoryError, Op, show
 from workbench.model.verdict import Verdict, reason, type_change, warning
 
-Key = Any
-Value = Any
+Update = tuple[Key, Value, Value]  # a transaction read the first value, then wrote the second
 
 
-def check(ops: Sequence[Op], models: Sequence[str] = ("strict-serializable",)) -> Verdict:
-    return decide(ops, analyse, models, registers=True)
+def check(ops: Sequence[Op], models: Sequence[str]) -> Verdict:
+    """Checks a txn-rw-register history against the given consistency models.
+
+    A history without dependencies is invalid (maelstrom.workload.txn-rw-register/checker).
+    """
+    return check_transactions(ops, _infer, models, empty_graph_is_invalid=True)
 
 
-def analyse(ops: Sequence[Op]) -> Evidence:
-    """Finds the edges of the graph, and all anomalies without a cycle."""
-    history = transactions(ops, ("r", "w"))
-    types = {type(mop.key): mop.key for txn in history.events for mop in txn.mops}
-    if len(types) > 1:
-        examples = " and ".join(map(show, types.values()))
-        raise HistoryError(f"keys have several types, such as {examples}")
-    versions, cyclic = _versions(history)
-    graph = Graph((Pair(txn.op, txn.invocation) for txn in history.possible), (WR, WW, RW))
-    versions.link(graph, loops=True)
-    anomalies = [
-        *non_cycle_anomalies(history, "w"),
-        *(case for txn in history.oks for case in _internal(txn)),
-        *cyclic,
-    ]
-    warnings = [*_always_nil(history), *_nil_then_value(history)]
-    return Evidence(
-        graph, anomalies, warnings, [*_garbage_reads(history)], [*_stale_reads(history)]
+def _infer(ops: Sequence[Op]) -> Inference:
+    history = History(ops, "w")
+    key_by_type = {type(mop.key): mop.key for txn in history.events for mop in txn.mops}
+    if len(key_by_type) > 1:
+        examples = " and ".join(map(show, key_by_type.values()))
+        raise HistoryError(f"keys must all have the same type, but the history has {examples}")
+    versions, updates = _versions(history), list(_updates(history))
+    cyclic = list(_cyclic_versions(updates))
+    if not cyclic:  # otherwise Elle stops assuming that writes follow reads, for all keys
+        for update in updates:
+            versions.order(*update)
+    internal = (finding for txn in history.oks for finding in _internal(txn))
+    return Inference(
+        versions.graph(history, (WR, WW, RW), wr_loops=True),
+        anomalies=[*common_anomalies(history), *internal, *cyclic],
+        warnings=[*_always_nil(history), *_non_repeatable_read(history)],
+        garbage_reads=list(_garbage_reads(history)),
+        stale_reads=list(_stale_reads(history)),
     )
 
 
-def _versions(history: Transactions) -> tuple[Versions, list[Finding]]:
-    """Returns the known versions, and the keys whose versions have no possible order.
+def _external_reads(txn: Txn) -> dict[Key, Value]:
+    """Returns the values that a transaction read before writing the key (jepsen.txn/ext-reads)."""
+    first: dict[Key, MicroOp] = {}
+    for mop in txn.mops:
+        first.setdefault(mop.key, mop)
+    return {key: mop.value for key, mop in first.items() if mop.is_read and txn.is_ok}
 
-    If there are such keys, the rule that writes follow reads is dropped for all keys.
-    """
+
+def _external_writes(txn: Txn) -> dict[Key, Value]:
+    """Returns the last value that a transaction wrote to each key (jepsen.txn/ext-writes)."""
+    return {mop.key: mop.value for mop in txn.writes}
+
+
+def _versions(history: History) -> Versions:
+    """Indexes the versions, ordering each after nil. Raises HistoryError for ambiguous reads."""
     versions = Versions()
-    # A transaction read the first value of each succession, and then wrote the second.
-    successions: list[tuple[Key, Value, Value]] = []
     for txn in history.possible:
-        reads, writes = external_mops(txn)
-        for mop in (*writes.values(), *reads.values()):
-            if mop.value is not None:
-                versions.next[mop.key, None][mop.value] = None
-        if txn.ok:
-            for mop in writes.values():
-                versions.writers[mop.key, mop.value].append(txn)
-            for mop in reads.values():
-                versions.readers[mop.key, mop.value].append(txn)
-                after = writes[mop.key].value if mop.key in writes else None
-                if mop.value is not None and after is not None:
-                    successions.append((mop.key, mop.value, after))
+        for key, value in (*_external_writes(txn).items(), *_external_reads(txn).items()):
+            if value is not None:
+                versions.order(key, None, value)
+    for txn in history.oks:
+        for version in _external_writes(txn).items():
+            versions.writers[version].append(txn)
+        for version in _external_reads(txn).items():
+            versions.readers[version].append(txn)
     for (key, value), writers in versions.writers.items():
         if len(writers) > 1 and (key, value) in versions.readers:
             raise HistoryError(
                 f"{len(writers)} transactions wrote {show(value)} to key {show(key)}, so reads of "
                 "that value are ambiguous"
             )
-    cyclic = list(_cyclic_versions(successions))
-    if not cyclic:
-        for key, value, after in successions:
-            versions.next[key, value][after] = None
-    return versions, cyclic
+    return versions
 
 
-def _cyclic_versions(successions: Iterable[tuple[Key, Value, Value]]) -> Iterator[Finding]:
+def _updates(history: History) -> Iterator[Update]:
+    for txn in history.oks:
+        writes = _external_writes(txn)
+        for key, value in _external_reads(txn).items():
+            if value is not None and writes.get(key) is not None:
+                yield key, value, writes[key]
+
+
+def _cyclic_versions(updates: Iterable[Update]) -> Iterator[Finding]:
     successors: dict[tuple[Key, Value], list[tuple[Key, Value]]] = defaultdict(list)
-    for key, value, after in successions:
-        successors[key, value].append((key, after))
-    for component in components([*successors], lambda version: successors.get(version, ())):
+    for key, before, after in updates:
+        successors[key, before].append((key, after))
+    for component in components(successors, lambda version: successors.get(version, ())):
         if len(component) > 1:
-            key = component[0][0]
+            key, _ = component[0]
             values = sorted((value for _, value in component), key=show)
             yield reason("cyclic-versions", keys=[key], values=values)
 
 
 def _internal(txn: Txn) -> Iterator[Finding]:
-    """Yields the first read that contradicts the transaction's own reads and writes."""
+    """Yields the first read that contradicts the transaction's earlier reads and writes."""
     state: dict[Key, Value] = {}
     for mop in txn.mops:
         expected = state.get(mop.key)
-        if mop.f == "r" and expected is not None and mop.value != expected:
+        if mop.is_read and expected is not None and mop.value != expected:
             yield reason("internal", txn.op, keys=[mop.key], values=[mop.value, expected])
             return
         state[mop.key] = mop.value
 
 
-# Reads that no store can give, but that Elle lets pass
+# Anomalies that Elle misses
 
 
-def _garbage_reads(history: Transactions) -> Iterator[Finding]:
-    """Yields a warning for each read of a value that no other transaction wrote."""
-    writers: dict[tuple[Key, Value], set[int]] = defaultdict(set)  # indices of the invocations
+def _garbage_reads(history: History) -> Iterator[Finding]:
+    """Yields a warning for each external read of a value that no other transaction wrote."""
+    writers: dict[tuple[Key, Value], set[int]] = defaultdict(set)  # invocation indices
     for txn in history.events:
-        for mop in txn.mops:
-            if mop.f == "w":
-                writers[mop.key, mop.value].add(txn.invocation.index)
+        for mop in txn.writes:
+            writers[mop.key, mop.value].add(txn.invocation.index)
     for txn in history.oks:
-        for key, mop in external_mops(txn)[0].items():
-            others = writers.get((key, mop.value), set()) - {txn.invocation.index}
-            if mop.value is not None and not others:
-                change = type_change(mop.value, writers, key)
-                yield warning("garbage-read", txn.op, keys=[key], values=[mop.value], **change)
+        for key, value in _external_reads(txn).items():
+            other_writers = writers.get((key, value), set()) - {txn.invocation.index}
+            if value is not None and not other_writers:
+                change = type_change(value, writers, key)
+                yield warning("garbage-read", txn.op, keys=[key], values=[value], **change)
 
 
-def _nil_then_value(history: Transactions) -> list[Finding]:
-    """Warns of the first transaction that read nil in a key, then a value it did not write."""
+def _non_repeatable_read(history: History) -> Iterator[Finding]:
+    """Yields a warning for the first transaction that read nil and then a value from one key."""
     for txn in history.oks:
         state: dict[Key, Value] = {}
         for mop in txn.mops:
             was_nil = mop.key in state and state[mop.key] is None
-            if mop.f == "r" and was_nil and mop.value is not None:
-                return [warning("non-repeatable-read", txn.op, keys=[mop.key], values=[mop.value])]
+            if mop.is_read and was_nil and mop.value is not None:
+                yield warning("non-repeatable-read", txn.op, keys=[mop.key], values=[mop.value])
+                return
             state[mop.key] = mop.value
-    return []
 
 
-def _stale_reads(history: Transactions) -> Iterator[Finding]:
-    """Warns of reads of a value that was overwritten before the reading transaction began."""
-    writes: dict[Key, list[Txn]] = defaultdict(list)  # in the order of their ends
-    writer: dict[tuple[Key, Value], Txn] = {}
-    for txn in sorted(history.oks, key=lambda txn: txn.op.index):
-        for mop in external_mops(txn)[1].values():
-            writes[mop.key].append(txn)
-            writer[mop.key, mop.value] = txn
-    # By key: the end of each write, and the write that began last among those ended by then.
-    ends = {key: [txn.op.index for txn in txns] for key, txns in writes.items()}
-    began_last = partial(max, key=lambda txn: txn.invocation.index)
-    latest = {key: [*accumulate(txns, began_last)] for key, txns in writes.items()}
+def _stale_reads(history: History) -> Iterator[Finding]:
+    """Yields a warning for each read of a value that was overwritten before the reader began."""
+    writers: dict[Key, list[Txn]] = defaultdict(list)  # in completion order
+    sources: dict[tuple[Key, Value], Txn] = {}
     for txn in history.oks:
-        for mop in external_mops(txn)[0].values():
-            source = writer.get((mop.key, mop.value))
-            if source is None:
-                continue
-            ended_count = bisect(ends[mop.key], txn.invocation.index)
-            if ended_count:
-                after = latest[mop.key][ended_count - 1]
-                if after.invocation.index > source.op.index:
-                    values = mop.value, external_mops(after)[1][mop.key].value
-                    yield warning("stale-read", txn.op, after.op, keys=[mop.key], values=values)
-
-
-def _always_nil(history: Transactions) -> list[Finding]:
-    """Warns if all reads of written keys found nil."""
-    first_writes: dict[Key, int] = {}  # index at which the first write was acknowledged
-    late_reads = 0  # reads that began after a write
+        for key, value in _external_writes(txn).items():
+            writers[key].append(txn)
+            sources[key, value] = txn
+    # newest[key][i] is the last to be invoked among the first i + 1 writers to complete.
+    invoked_later = partial(max, key=lambda txn: txn.invocation.index)
+    newest = {key: list(accumulate(txns, invoked_later)) for key, txns in writers.items()}
     for txn in history.oks:
-        reads, writes = external_mops(txn)
-        if any(mop.value is not None for mop in reads.values()):
-            return []
+        for key, value in _external_reads(txn).items():
+            source = sources.get((key, value))
+            completed = bisect(writers[key], txn.invocation.index, key=lambda each: each.op.index)
+            if source and completed:
+                overwriter = newest[key][completed - 1]
+                if overwriter.invocation.index > source.op.index:
+                    values = value, _external_writes(overwriter)[key]
+                    yield warning("stale-read", txn.op, overwriter.op, keys=[key], values=values)
+
+
+def _always_nil(history: History) -> Iterator[Finding]:
+    """Yields a warning if every read returned nil, even after a write had been acknowledged."""
+    first_writes: dict[Key, int] = {}  # completion indices
+    reads_after_write = 0
+    for txn in history.oks:
+        reads = _external_reads(txn)
+        if any(value is not None for value in reads.values()):
+            return
         if txn.invocation is not txn.op:
             start = txn.invocation.index
-            late_reads += sum(first_writes.get(key, txn.op.index) < start for key in reads)
-        for key in writes:
+            reads_after_write += sum(first_writes.get(key, start) < start for key in reads)
+        for key in _external_writes(txn):
             first_writes.setdefault(key, txn.op.index)
-    return [warning("always-nil", count=late_reads)] if late_reads else []
+    if reads_after_write:
+        yield warning("always-nil", count=reads_after_write)

@@ -1,119 +1,196 @@
-"""The transactions of a history, as the checkers of elle.py read them."""
+"""Parses transactions, and implements what the checkers for lists and registers have in common.
+
+Both derive their dependency graph from a `Versions` table, and both look for these anomalies:
+
+| type        | meaning                                                         |
+|-------------|-----------------------------------------------------------------|
+| G1a         | aborted read: a read observed a write of a failed transaction   |
+| G1b         | intermediate read: a read observed a non-final write to the key |
+| lost-update | several transactions read the same version, then wrote the key  |
+"""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Any
 
+from workbench.checkers.elle.graph import RW, WR, WW, Dependency, Graph
 from workbench.model.edn import identity
-from workbench.model.history import HistoryError, Op, clients, paired
-from workbench.model.history import show as show_value
+from workbench.model.finding import Finding
+from workbench.model.history import HistoryError, Op, Pair, clients, paired, show
+from workbench.model.verdict import reason
 
-show = partial(show_value, length=120)
+# Keys and values are EDN identities, so they are hashable.
+Key = Any
+Value = Any
 
 
 @dataclass(frozen=True, slots=True)
-class Mop:
-    """A micro-operation of a transaction: a read, a write or an append.
+class MicroOp:
+    """A read, write or append within a transaction."""
 
-    Key and value are identities. The value of a read of a list is a tuple of them.
-    """
-
-    f: str  # "r", "w" or "append"
-    key: Any
-    value: Any  # None for an unknown result, and for a read of nothing
+    is_read: bool
+    key: Key
+    value: Value  # a tuple for a read of a list; None if a read is empty or has no result yet
 
     @property
-    def values_read(self) -> tuple[Any, ...]:
-        """The values that a read shows."""
+    def values_read(self) -> tuple[Value, ...]:
         return self.value if isinstance(self.value, tuple) else (self.value,)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Txn:
-    """A transaction: the completion of an operation."""
+    """A transaction's invocation or completion, with its micro-ops parsed."""
 
     op: Op
-    mops: tuple[Mop, ...]
-    invocation: Op
+    invocation: Op  # `op` itself if that is an invocation
+    mops: tuple[MicroOp, ...]
 
     @property
-    def ok(self) -> bool:
-        """True if the transaction committed, so its reads are known."""
+    def is_ok(self) -> bool:
         return self.op.type == "ok"
 
-
-@dataclass(frozen=True)
-class Transactions:
-    events: list[Txn]  # all events, invocations too
-    possible: list[Txn]  # ok and info, and those without a completion, as info
-    failed: list[Txn]
-
     @property
-    def oks(self) -> Iterator[Txn]:
-        """Yields the committed transactions."""
-        return (txn for txn in self.possible if txn.ok)
-
-    @property
-    def reads(self) -> Iterator[tuple[Txn, Mop]]:
-        return ((txn, mop) for txn in self.oks for mop in txn.mops if mop.f == "r")
-
-    def writers(self, txns: Iterable[Txn], write: str) -> dict[tuple[Any, Any], Txn]:
-        """Maps each key and value to the last of `txns` that wrote this value to the key."""
-        return {(mop.key, mop.value): txn for txn in txns for mop in txn.mops if mop.f == write}
+    def writes(self) -> Iterator[MicroOp]:
+        return (mop for mop in self.mops if not mop.is_read)
 
 
-def external_mops(txn: Txn) -> tuple[dict[Any, Mop], dict[Any, Mop]]:
-    """Returns the reads and writes of a transaction that others can notice, by key.
+class History:
+    """The transactions of a history, by outcome."""
 
-    These are the read of a key if it comes first, and the last write.
-    """
-    firsts: dict[Any, Mop] = {}
-    for mop in txn.mops:
-        firsts.setdefault(mop.key, mop)
-    reads = {key: mop for key, mop in firsts.items() if mop.f == "r" and txn.ok}
-    return reads, {mop.key: mop for mop in txn.mops if mop.f == "w"}
+    def __init__(self, ops: Iterable[Op], write_f: str) -> None:
+        """`write_f` is "w" or "append". Raises HistoryError for any other kind of write."""
+        self.events: list[Txn] = []  # all invocations and completions
+        self.possible: list[Txn] = []  # ok or info; a missing completion counts as info
+        self.failed: list[Txn] = []
+        events = clients(ops)
+        invocations = {op.index: invocation for op, invocation in paired(events)}
+        completed = {invocation.index for invocation in invocations.values()}
+        for op in events:
+            invocation = invocations.get(op.index, op)
+            # In a Jepsen log, an error may take the place of the transaction.
+            lacks_value = op.type in ("fail", "info") and not isinstance(op.value, list)
+            txn = Txn(op, invocation, tuple(_parse(invocation if lacks_value else op, write_f)))
+            self.events.append(txn)
+            if op.type == "fail":
+                self.failed.append(txn)
+            elif op.type != "invoke":
+                self.possible.append(txn)
+            elif op.index not in completed:
+                self.possible.append(replace(txn, op=replace(op, type="info")))
+        self.oks = [txn for txn in self.possible if txn.is_ok]
 
-
-def transactions(ops: Iterable[Op], fs: Sequence[str]) -> Transactions:
-    """Reads the transactions of a history. Raises HistoryError if it holds anything else.
-
-    `fs` names the micro-operations that a transaction may have.
-    """
-    events = clients(ops)
-    invocations = {op.index: start for op, start in paired(events)}
-    closed = {start.index for start in invocations.values()}
-    history = Transactions([], [], [])
-    for op in events:
-        start = invocations.get(op.index, op)
-        # In a log, the error of a transaction may stand in the place of its value.
-        lacks_value = op.type in ("fail", "info") and not isinstance(op.value, list)
-        txn = Txn(op, tuple(_mops(start if lacks_value else op, fs)), start)
-        history.events.append(txn)
-        if op.type == "fail":
-            history.failed.append(txn)
-        elif op.type != "invoke":
-            history.possible.append(txn)
-        elif op.index not in closed:
-            history.possible.append(replace(txn, op=replace(op, type="info")))
-    return history
+    def ok_reads(self) -> Iterator[tuple[Txn, MicroOp]]:
+        return ((txn, mop) for txn in self.oks for mop in txn.mops if mop.is_read)
 
 
-def _mops(op: Op, fs: Sequence[str]) -> Iterator[Mop]:
-    """Splits the value of an operation. Raises HistoryError for other micro-operations."""
+def _parse(op: Op, write_f: str) -> Iterator[MicroOp]:
     if not isinstance(op.value, list):
         raise HistoryError(f"the value at index {op.index} is not a transaction: {show(op.value)}")
     for form in op.value:
         f = str(getattr(form[0], "name", form[0])) if isinstance(form, list) and form else ""
-        if f not in fs or len(form) != 3:
+        if f not in ("r", write_f) or len(form) != 3:
             raise HistoryError(
-                f"the transaction at index {op.index} has the micro-operation {show(form)}; "
-                f"known are {' and '.join(f':{name}' for name in fs)}, with a key and a value"
+                f"the transaction at index {op.index} contains {show(form)}; expected "
+                f"[:r key value] or [:{write_f} key value]"
             )
         _, key, value = form
-        is_list = f == "r" and "append" in fs and value is not None
+        is_list = f == "r" and write_f == "append" and value is not None
         if is_list and not isinstance(value, list):
-            raise HistoryError(f"the read {show(form)} at index {op.index} is not a list")
-        yield Mop(f, identity(key), tuple(map(identity, value)) if is_list else identity(value))
+            raise HistoryError(f"the read {show(form)} at index {op.index} must return a list")
+        value = tuple(map(identity, value)) if is_list else identity(value)
+        yield MicroOp(f == "r", identity(key), value)
+
+
+def writer_index(txns: Iterable[Txn]) -> dict[tuple[Key, Value], Txn]:
+    """Maps each written (key, value) to the last of `txns` that wrote it."""
+    return {(mop.key, mop.value): txn for txn in txns for mop in txn.writes}
+
+
+class Versions:
+    """The known order of each key's versions, and who wrote and read each version.
+
+    A version is identified by (key, value). Every key starts with the value None.
+    """
+
+    def __init__(self) -> None:
+        self.writers: dict[tuple[Key, Value], list[Txn]] = defaultdict(list)
+        self.readers: dict[tuple[Key, Value], list[Txn]] = defaultdict(list)
+        self.unread: set[tuple[Key, Value]] = set()  # ordered last because no read observed them
+        self._successors: dict[tuple[Key, Value], dict[Value, None]] = defaultdict(dict)
+
+    def order(self, key: Key, before: Value, after: Value) -> None:
+        """Records that one version of a key is followed by another."""
+        self._successors[key, before][after] = None
+
+    def graph(self, history: History, precedence: Sequence[int], wr_loops: bool = False) -> Graph:
+        """Builds the graph of ww, wr and rw edges. See `Graph` for `precedence`.
+
+        With `wr_loops`, a transaction that reads its own later write gets an edge to itself.
+        """
+        graph = Graph((Pair(txn.op, txn.invocation) for txn in history.possible), precedence)
+        for (key, value), readers in self.readers.items():
+            for writer in self.writers.get((key, value), ()):
+                for reader in readers:
+                    graph.link(
+                        writer.op.index, reader.op.index, WR, Dependency(key, value), wr_loops
+                    )
+        for (key, value), successors in self._successors.items():
+            for after in successors:
+                dependency = Dependency(key, value, after, (key, after) in self.unread)
+                for writer in self.writers.get((key, after), ()):
+                    for earlier in self.writers.get((key, value), ()):
+                        graph.link(earlier.op.index, writer.op.index, WW, dependency)
+                    for reader in self.readers.get((key, value), ()):
+                        graph.link(reader.op.index, writer.op.index, RW, dependency)
+        return graph
+
+
+def common_anomalies(history: History) -> list[Finding]:
+    """Returns the aborted reads, intermediate reads and lost updates."""
+    return [*_aborted_reads(history), *_intermediate_reads(history), *_lost_updates(history)]
+
+
+def _aborted_reads(history: History) -> Iterator[Finding]:
+    aborted = writer_index(history.failed)
+    if not aborted:  # avoids scanning every element of every read
+        return
+    for txn, mop in history.ok_reads():
+        for value in mop.values_read:
+            if writer := aborted.get((mop.key, value)):
+                ops = txn.op, writer.op
+                yield reason("aborted-read", *ops, keys=[mop.key], values=[value], type="G1a")
+
+
+def _intermediate_reads(history: History) -> Iterator[Finding]:
+    intermediate: dict[tuple[Key, Value], Txn] = {}
+    for txn in history.events:
+        latest: dict[Key, Value] = {}
+        for mop in txn.writes:
+            if mop.key in latest:
+                intermediate[mop.key, latest[mop.key]] = txn
+            latest[mop.key] = mop.value
+    for txn, mop in history.ok_reads():
+        value = mop.values_read[-1] if mop.values_read else None
+        writer = intermediate.get((mop.key, value))
+        if value is not None and writer and writer.op.index != txn.op.index:
+            ops = txn.op, writer.op
+            yield reason("intermediate-read", *ops, keys=[mop.key], values=[value], type="G1b")
+
+
+def _lost_updates(history: History) -> Iterator[Finding]:
+    updaters: dict[tuple[Key, Value], list[Txn]] = defaultdict(list)
+    for txn in history.oks:
+        first_reads: dict[Key, Value] = {}
+        updated: set[Key] = set()
+        for mop in txn.mops:
+            if mop.is_read:
+                first_reads.setdefault(mop.key, mop.value)
+            elif mop.key in first_reads and mop.key not in updated:
+                updated.add(mop.key)
+                updaters[mop.key, first_reads[mop.key]].append(txn)
+    for (key, value), txns in updaters.items():
+        if len(txns) > 1:
+            yield reason("lost-update", *(txn.op for txn in txns), keys=[key], values=[value])

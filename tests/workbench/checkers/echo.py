@@ -1,0 +1,38 @@
+"""Checks that each reply carries the payload of its request (maelstrom.workload.echo/checker).
+
+A definite error counts as a wrong reply. Operations with an unknown outcome are ignored, as they
+are in Maelstrom.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from workbench.model.history import Op, clients, paired
+from workbench.model.verdict import Verdict, get, reason
+
+
+def check(ops: Sequence[Op]) -> Verdict:
+    """Checks an echo history."""
+    pairs = list(paired(clients(ops)))
+    errors, findings = [], []
+    for completion, invocation in pairs:
+        sent, received = invocation.value, _payload(completion)
+        if completion.type == "fail":
+            errors.append(["Expected a message with :echo", sent, "But received", completion.error])
+        elif completion.type == "ok" and received != sent:
+            errors.append(["Expected a message with :echo", sent, "But received", completion.value])
+            findings.append(reason("echo-mismatch", completion, values=[sent, received]))
+    if findings:
+        is_swapped = findings[0].values[1] in [invocation.value for _, invocation in pairs]
+        findings[0] = findings[0].with_details(is_swapped=is_swapped)
+    failures = sum(completion.type == "fail" for completion, _ in pairs)
+    if 0 < failures < len(pairs):  # if all failed, the stats checker reports it
+        findings.append(reason("echo-failed", failures=failures, total=len(pairs)))
+    return Verdict.of(not errors, {"errors": errors}, findings)
+
+
+def _payload(op: Op) -> Any:
+    """Returns the echoed payload. A handwritten history may have it in place of the whole reply."""
+    return get(op.value, "echo") if isinstance(op.value, dict) else op.value
