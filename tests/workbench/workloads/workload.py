@@ -62,7 +62,7 @@ class Workload(ABC):
     reuses_clients: ClassVar[bool] = False
     catches_errors: ClassVar[bool] = True  # if False, even a definite error is recorded as :info
     timeout: ClassVar[float | None] = 5.0  # seconds; None derives it from --latency
-    threads_per_node: ClassVar[int] = 1  # the unit of --concurrency, per node
+    threads_per_node: ClassVar[int] = 1  # --concurrency must be a multiple of this per node
     is_linearizable: ClassVar[bool] = False  # reads must return the latest write
     is_stateful: ClassVar[bool] = True  # nodes must remember earlier requests
     service: ClassVar[str] = ""  # the storage service that --help describes, if any
