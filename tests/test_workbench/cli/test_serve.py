@@ -65,7 +65,7 @@ def test_a_missing_report_is_generated_on_request(port: int, tmp_path: Path) -> 
     page = "/lin-kv/20260102T000000.000Z/report.html"
     assert f'href="{page}"' in get(port, "/")[1]
     status, text = get(port, page)
-    assert status == 200 and "Operations of each process" in text
+    assert status == 200 and "<title>lin-kv 2026-01-02" in text
     assert (tmp_path / "store" / page[1:]).read_text() == text
     assert get(port, "/echo/report.html")[0] == 404, "not a run"
 

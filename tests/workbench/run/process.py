@@ -199,7 +199,7 @@ class Process:
             self._stdin.sample_progress()
             if (status := self._process.poll()) is not None:
                 self._terminate()
-                raise exit_failure(self.node_id, status, self.log.last_words(), self._argv[0])
+                raise exit_failure(self.node_id, status, self.log.final_output(), self._argv[0])
 
     async def kill(self) -> None:
         """Kills the process and its children. Messages that it has already written are sent."""

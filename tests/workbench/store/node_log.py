@@ -53,7 +53,7 @@ class NodeLog:
             self._file.close()
             raise Aborted("write-failed", file=str(self._path), error=error.strerror) from error
 
-    def last_words(self) -> list[str]:
+    def final_output(self) -> list[str]:
         """Returns the final second of the node's output, back to the latest mark at most."""
         last = deque[tuple[float, str]]()
         for time, text in read(self._path):
