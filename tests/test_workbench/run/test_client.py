@@ -1,4 +1,4 @@
-"""How operations end, and what clients do after that."""
+"""How timeouts and errors are recorded, and what happens to the client afterwards."""
 
 from __future__ import annotations
 
@@ -21,49 +21,49 @@ def serve(msg):
 for type in ("read", "write", "cas"):
     node.on(type, serve)
 """
-DEFINITE = (1, 10, 11, 12, 14, 20, 21, 22, 30)
+DEFINITE_CODES = (1, 10, 11, 12, 14, 20, 21, 22, 30)
 
 
-def answering(folder: Path, does: str, words: str = "") -> Record:
-    """Runs a node of lin-kv that does this with each request."""
-    return simulate(folder, LIN_KV.format(does), f"-w lin-kv --time-limit 9 --rate 20 {words}")
+def run_with_handler(folder: Path, statement: str, args: str = "") -> Record:
+    """Simulates a lin-kv node that executes `statement` for each request."""
+    return simulate(folder, LIN_KV.format(statement), f"-w lin-kv --time-limit 9 --rate 20 {args}")
 
 
-def replying(folder: Path, reply: dict[str, Any], words: str = "") -> Record:
-    return answering(folder, f"node.reply(msg, {reply!r})", words)
+def run_with_reply(folder: Path, reply: dict[str, Any], args: str = "") -> Record:
+    return run_with_handler(folder, f"node.reply(msg, {reply!r})", args)
 
 
 def outcomes(run: Record) -> set[tuple[str, str]]:
     return {(op.f, op.type) for op in ends(run)}
 
 
-def requests(run: Record, type: str) -> list[str]:
-    """The clients that have sent the requests of this type."""
+def senders(run: Record, type: str) -> list[str]:
+    """Returns the sender of each request of this type."""
     return [message.src for message in run.messages if message.type == type]
 
 
-UNKNOWN = {("read", "fail"), ("write", "info"), ("cas", "info")}
-FAILED = {("read", "fail"), ("write", "fail"), ("cas", "fail")}
+INDEFINITE_OUTCOMES = {("read", "fail"), ("write", "info"), ("cas", "info")}
+DEFINITE_OUTCOMES = {("read", "fail"), ("write", "fail"), ("cas", "fail")}
 
 
 @pytest.mark.parametrize(("latency", "timeout"), [(50, 1), (300, 3)])
-def test_without_a_reply_a_read_fails_and_a_write_is_unknown(
+def test_timeout_fails_a_read_and_leaves_a_write_indeterminate(
     latency: int, timeout: float, tmp_path: Path
 ) -> None:
-    run = answering(tmp_path, "pass", f"--latency {latency} --time-limit 20")
-    assert outcomes(run) == UNKNOWN and {op.error for op in ends(run)} == {TIMEOUT}
-    began: dict[int | str, int] = {}
+    run = run_with_handler(tmp_path, "pass", f"--latency {latency} --time-limit 20")
+    assert outcomes(run) == INDEFINITE_OUTCOMES and {op.error for op in ends(run)} == {TIMEOUT}
+    invoked_at: dict[int | str, int] = {}
     for op in run.history:
         if op.type == "invoke":
-            began[op.process] = op.time
+            invoked_at[op.process] = op.time
         else:
-            assert abs(op.time - began[op.process] - timeout * SECOND) < 10
+            assert abs(op.time - invoked_at[op.process] - timeout * SECOND) < 10
 
 
-@pytest.mark.parametrize("code", [0, 13, 99, 10**30, *DEFINITE])
-def test_only_after_a_definite_error_a_write_has_failed(code: int, tmp_path: Path) -> None:
-    run = replying(tmp_path, {"type": "error", "code": code, "text": "why"})
-    assert outcomes(run) == (FAILED if code in DEFINITE else UNKNOWN)
+@pytest.mark.parametrize("code", [0, 13, 99, 10**30, *DEFINITE_CODES])
+def test_write_fails_only_on_a_definite_error(code: int, tmp_path: Path) -> None:
+    run = run_with_reply(tmp_path, {"type": "error", "code": code, "text": "why"})
+    assert outcomes(run) == (DEFINITE_OUTCOMES if code in DEFINITE_CODES else INDEFINITE_OUTCOMES)
     assert {op.error[1] for op in ends(run)} == {"why"}
 
 
@@ -76,70 +76,68 @@ def test_only_after_a_definite_error_a_write_has_failed(code: int, tmp_path: Pat
         ({"type": "read_ok", "Value": 1}, {"type": "read", "field": "value", "spelling": "Value"}),
     ],
 )
-def test_malformed_reply_is_an_unknown_outcome_and_fails_a_strict_run(
+def test_malformed_reply_is_indeterminate_and_fails_a_strict_run(
     reply: dict[str, Any], fields: dict[str, Any], tmp_path: Path
 ) -> None:
-    run = replying(tmp_path, reply)
+    run = run_with_reply(tmp_path, reply)
     assert not problems(run) and {op.type for op in ends(run)} == {"info"}
     assert {op.error for op in ends(run)} == {MALFORMED}
     find(findings(run), "malformed-reply", **fields)
-    assert replying(tmp_path, reply, "--strict").metadata.violation
+    assert run_with_reply(tmp_path, reply, "--strict").metadata.violation
 
 
 @pytest.mark.parametrize("code", [{}, {"code": "11"}, {"code": True}])
-def test_an_error_without_an_integer_for_its_code_is_indefinite(
-    code: dict[str, Any], tmp_path: Path
-) -> None:
-    run = replying(tmp_path, {"type": "error", **code})
-    assert outcomes(run) == UNKNOWN
+def test_error_without_an_integer_code_is_indefinite(code: dict[str, Any], tmp_path: Path) -> None:
+    run = run_with_reply(tmp_path, {"type": "error", **code})
+    assert outcomes(run) == INDEFINITE_OUTCOMES
     assert matches(findings(run)[0], "malformed-reply", case="error-code")
 
 
-@pytest.mark.parametrize("wrong", ["str(asked)", "float(asked)", "asked + 1", "None"])
-def test_reply_with_the_wrong_id_is_ignored(wrong: str, tmp_path: Path) -> None:
-    send = f'node.send(msg["src"], {{"type": "write_ok", "in_reply_to": {wrong}}})'
-    run = answering(tmp_path, f'asked = msg["body"]["msg_id"]; {send}')
-    assert outcomes(run) == UNKNOWN
+@pytest.mark.parametrize("expression", ["str(msg_id)", "float(msg_id)", "msg_id + 1", "None"])
+def test_reply_with_the_wrong_id_is_ignored(expression: str, tmp_path: Path) -> None:
+    send = f'node.send(msg["src"], {{"type": "write_ok", "in_reply_to": {expression}}})'
+    run = run_with_handler(tmp_path, f'msg_id = msg["body"]["msg_id"]; {send}')
+    assert outcomes(run) == INDEFINITE_OUTCOMES
     assert matches(findings(run)[0], "misaddressed-reply", case="wrong-id")
 
 
-def test_where_a_workload_catches_no_errors_even_a_definite_one_is_unknown(tmp_path: Path) -> None:
+def test_definite_error_is_indeterminate_if_the_workload_does_not_catch_it(tmp_path: Path) -> None:
     run = simulate(tmp_path, "", "-w pn-counter --time-limit 3 --rate 20")
     assert outcomes(run) == {("read", "info"), ("add", "info")}
     assert all("indeterminate: throw+: {:type :rpc-error, :code 10" in op.error for op in ends(run))
 
 
 def processes(ops: list[Op], thread: int, threads: int) -> list[int]:
-    """The processes of a thread, in their order."""
+    """Returns a thread's successive process numbers."""
     numbers = [op.process for op in ops if isinstance(op.process, int)]
     return [*dict.fromkeys(process for process in numbers if process % threads == thread)]
 
 
-LATE = """
+DELAYED_ECHO = """
 @node.on("echo")
 def echo(msg):
     node.after({}, lambda: node.reply(msg, {{"type": "echo_ok", "echo": msg["body"]["echo"]}}))
 """
 
 
-def test_after_an_unknown_outcome_a_thread_goes_on_as_another_process(tmp_path: Path) -> None:
+def test_thread_gets_a_new_process_after_an_indeterminate_operation(tmp_path: Path) -> None:
     run = simulate(tmp_path, "", "-w unique-ids --concurrency 2 --time-limit 12")
     for thread in (0, 1):
         assert processes(run.history, thread, 2) == [thread]  # not-supported is definite
-    run = simulate(tmp_path, LATE.format(9), "-w echo --concurrency 2 --time-limit 8")
+    run = simulate(tmp_path, DELAYED_ECHO.format(9), "-w echo --concurrency 2 --time-limit 8")
     for thread in (0, 1):
         assert processes(run.history, thread, 2) == [thread, thread + 2]
 
 
-def test_a_client_leaves_the_network_after_an_unknown_outcome(tmp_path: Path) -> None:
-    """A late reply to it breaks the protocol, once the thread has opened its next client."""
-    run = simulate(tmp_path, LATE.format(5.5), "-w echo --time-limit 12")
-    assert len({*requests(run, "echo")}) == 2
+def test_client_disconnects_after_an_indeterminate_operation(tmp_path: Path) -> None:
+    """Once the thread has opened its next client, a late reply is a protocol violation."""
+    run = simulate(tmp_path, DELAYED_ECHO.format(5.5), "-w echo --time-limit 12")
+    assert len({*senders(run, "echo")}) == 2
     find(problems(run), "late-reply", nodes=["n0"], client="c2", case="timeout")
 
 
-def test_a_client_of_lin_kv_is_used_again_and_skips_late_replies(tmp_path: Path) -> None:
-    later = 'node.after(1.5, lambda: node.reply(msg, {"type": "write_ok"}))'
-    run = answering(tmp_path, later, "--time-limit 10")
-    assert outcomes(run) == UNKNOWN and not problems(run)
-    assert len({*requests(run, "write"), *requests(run, "cas")}) == 1
+def test_lin_kv_reuses_its_clients_and_ignores_late_replies(tmp_path: Path) -> None:
+    late_reply = 'node.after(1.5, lambda: node.reply(msg, {"type": "write_ok"}))'
+    run = run_with_handler(tmp_path, late_reply, "--time-limit 10")
+    assert outcomes(run) == INDEFINITE_OUTCOMES and not problems(run)
+    assert len({*senders(run, "write"), *senders(run, "cas")}) == 1

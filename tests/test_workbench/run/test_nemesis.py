@@ -1,4 +1,4 @@
-"""The nemesis: what its faults strike, when they come and go, and what the history says of them."""
+"""The nemesis: which nodes its faults affect, their timing, and their events in the history."""
 
 from __future__ import annotations
 
@@ -23,75 +23,75 @@ from workbench.model.record import Record
 from workbench.run.nemesis import CORRUPTIONS, FAULTS, HEALED, Nemesis, damage, grudge, target_size
 from workbench.workloads import check_run
 
-SIDES = {  # nodes on the smaller side, of 1 to 9 nodes
+SIDES = {  # the size of the smaller side, for clusters of 1 to 9 nodes
     "one": [1, 1, 1, 1, 1, 1, 1, 1, 1],
     "majority": [0, 1, 1, 2, 2, 3, 3, 4, 4],
     "minority-third": [0, 0, 0, 1, 1, 1, 2, 2, 2],
 }
 
 
-def hearing(kind: str, count: int, seed: int) -> dict[str, frozenset[str]]:
-    """Draws a partition. Returns the nodes that each node hears, itself included."""
+def reachable(kind: str, count: int, seed: int) -> dict[str, frozenset[str]]:
+    """Generates a partition, and returns whom each node can hear from, including itself."""
     nodes = [f"n{number}" for number in range(count)]
     cut = grudge(kind, nodes, random.Random(seed))
     return {node: frozenset(nodes) - {*cut.get(node, ())} for node in nodes}
 
 
 @pytest.mark.parametrize("kind", SIDES)
-def test_the_sides_of_a_partition_are_as_large_as_jepsens(kind: str) -> None:
+def test_partition_sizes_match_jepsen(kind: str) -> None:
     for count, size in enumerate(SIDES[kind], 1):
-        drawn = [{*hearing(kind, count, seed).values()} for seed in range(30)]
-        assert all({*map(len, sides)} == {size, count - size} - {0} for sides in drawn)
-        assert len({min(sides, key=len) for sides in drawn}) > 1 or size == 0 or count < 3
+        partitions = [{*reachable(kind, count, seed).values()} for seed in range(30)]
+        assert all({*map(len, sides)} == {size, count - size} - {0} for sides in partitions)
+        assert len({min(sides, key=len) for sides in partitions}) > 1 or size == 0 or count < 3
 
 
 @pytest.mark.parametrize("count", range(1, 10))
-def test_in_a_ring_each_node_hears_a_majority(count: int) -> None:
+def test_each_node_in_a_ring_hears_from_a_majority(count: int) -> None:
     majority = count // 2 + 1
     for seed in range(30):
-        hears = hearing("majorities-ring", count, seed)
+        hears = reachable("majorities-ring", count, seed)
         assert all(node in hears[node] and len(hears[node]) >= majority for node in hears)
-        if 3 <= count <= 5:  # a perfect ring: each node hears another majority
+        if 3 <= count <= 5:  # a perfect ring: every node has a different majority
             assert {*map(len, hears.values())} == {majority} and len({*hears.values()}) == count
 
 
-def test_the_bench_has_partitions_of_one_direction_and_of_one_link_too() -> None:
+def test_one_way_and_one_link_partitions_cut_the_expected_number_of_links() -> None:
     links = {
-        kind: {sum(map(len, hearing(kind, 5, seed).values())) for seed in range(30)}
+        kind: {sum(map(len, reachable(kind, 5, seed).values())) for seed in range(30)}
         for kind in ("one-way", "one-link")
     }
     assert links == {"one-way": {25 - 4}, "one-link": {25 - 2}}
 
 
-def test_a_target_is_as_large_as_jepsens() -> None:
+def test_kill_target_sizes_match_jepsen() -> None:
     assert [target_size(target, 1) for target in KILL_TARGETS] == [1, 0, 1, 1]
     assert [target_size(target, 4) for target in KILL_TARGETS] == [1, 2, 3, 4]
     assert [target_size(target, 5) for target in KILL_TARGETS] == [1, 2, 3, 5]
 
 
-def faults(run: Record) -> list[Op]:
+def nemesis_events(run: Record) -> list[Op]:
     return [op for op in run.history if op.process == "nemesis"]
 
 
-def struck(folder: Path, words: str, program: str = ECHO) -> Record:
-    """Runs five nodes of an echo with faults."""
-    return simulate(folder, program, f"-w echo --node-count 5 --time-limit 100 {words}")
+def run_echo(folder: Path, args: str, program: str = ECHO) -> Record:
+    """Simulates five nodes under the echo workload."""
+    return simulate(folder, program, f"-w echo --node-count 5 --time-limit 100 {args}")
 
 
-def test_a_fault_begins_at_once_and_the_time_between_its_steps_is_0_to_2_intervals(
+def test_fault_starts_immediately_and_its_steps_are_0_to_2_intervals_apart(
     tmp_path: Path,
 ) -> None:
-    steps = faults(struck(tmp_path, "--nemesis loss --nemesis-interval 1"))[::2]
+    steps = nemesis_events(run_echo(tmp_path, "--nemesis loss --nemesis-interval 1"))[::2]
     assert [op.f for op in steps[:4]] == ["start-loss", "stop-loss"] * 2
     gaps = [(after.time - before.time) / SECOND for before, after in pairwise(steps[:-1])]
     assert steps[0].time < 0.1 * SECOND and 0 <= min(gaps) < 0.3 and 1.7 < max(gaps) <= 2
 
 
-def test_the_history_says_what_is_asked_for_and_what_has_come_of_it(tmp_path: Path) -> None:
-    words = "--nemesis {} --nemesis-interval 1000 --partition-kinds one-link --kill-targets one"
+def test_history_records_the_request_and_result_of_each_step(tmp_path: Path) -> None:
+    args = "--nemesis {} --nemesis-interval 1000 --partition-kinds one-link --kill-targets one"
 
     def values(fault: str) -> list[Any]:
-        events = faults(struck(tmp_path, words.format(fault)))
+        events = nemesis_events(run_echo(tmp_path, args.format(fault)))
         assert [op.f for op in events] == [f"start-{fault}"] * 2 + [f"stop-{fault}"] * 2
         assert {op.type for op in events} == {"info"}
         return [op.value for op in events]
@@ -110,23 +110,23 @@ def test_the_history_says_what_is_asked_for_and_what_has_come_of_it(tmp_path: Pa
     assert values("duplicate") == [0.03, 0.03, None, HEALED]
 
 
-def test_a_fault_lasts_until_the_clients_have_stopped_and_is_healed_then(tmp_path: Path) -> None:
+def test_last_fault_is_healed_when_the_clients_have_stopped(tmp_path: Path) -> None:
     slow = ECHO.replace("    node", "    node.after(4, lambda: node").rstrip() + ")\n"
-    run = struck(tmp_path, "--nemesis partition --nemesis-interval 1000", slow)
-    *_, stopped = faults(run)
+    run = run_echo(tmp_path, "--nemesis partition --nemesis-interval 1000", slow)
+    *_, stopped = nemesis_events(run)
     *_, last = [op for op in ends(run) if op.time <= stopped.time]
     assert last.time > 100 * SECOND and last.type == "ok"
     assert stopped.f == "stop-partition" and stopped.time == last.time
 
 
-def test_a_killed_node_starts_again_with_an_empty_queue(tmp_path: Path) -> None:
+def test_killed_node_restarts_with_an_empty_queue(tmp_path: Path) -> None:
     chatter = ECHO + 'node.every(0.1, lambda: node.broadcast({"type": "hello"}))'
-    words = "--nemesis kill --nemesis-interval 1 --time-limit 20 --latency 500"
-    run = struck(tmp_path, words, chatter)
+    args = "--nemesis kill --nemesis-interval 1 --time-limit 20 --latency 500"
+    run = run_echo(tmp_path, args, chatter)
     assert not problems(run)
     in_flight = [
         message
-        for start in faults(run)
+        for start in nemesis_events(run)
         if start.f == "stop-kill" and start.value
         for message in run.messages
         if message.type == "hello"
@@ -136,14 +136,14 @@ def test_a_killed_node_starts_again_with_an_empty_queue(tmp_path: Path) -> None:
     assert len(in_flight) > 100 and not any(message.received_at for message in in_flight)
 
 
-def test_a_node_that_waits_for_its_init_is_not_paused(
+def test_node_is_not_paused_before_it_has_replied_to_init(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     paused: list[object] = []
 
     @asynccontextmanager
-    async def hasty(nemesis: Nemesis) -> AsyncIterator[None]:
-        """Pauses a node at the moment when it starts, and when it has started."""
+    async def early_pause(nemesis: Nemesis) -> AsyncIterator[None]:
+        """Tries to pause a node during its restart, and again afterwards."""
         cluster = nemesis.cluster
         await cluster.kill("n0")
         start = asyncio.ensure_future(cluster.start_node("n0"))
@@ -152,17 +152,17 @@ def test_a_node_that_waits_for_its_init_is_not_paused(
         await start
         paused.append(cluster.pause("n0"))
         cluster.resume("n0")
-        nemesis.begin("hasty", "", None, None)
+        nemesis.begin("early_pause", "", None, None)
         yield
 
-    monkeypatch.setitem(FAULTS, "hasty", hasty)
-    run = struck(tmp_path, "--nemesis hasty --nemesis-interval 1000")
+    monkeypatch.setitem(FAULTS, "early_pause", early_pause)
+    run = run_echo(tmp_path, "--nemesis early_pause --nemesis-interval 1000")
     assert not problems(run) and paused == [False, True]
 
 
-def test_late_reply_of_a_paused_node_is_allowed(tmp_path: Path) -> None:
-    words = "-w g-set --node-count 3 --time-limit 30 --rate 10 --nemesis pause"
-    run = simulate(tmp_path, ROOT / "tests" / "nodes" / "g_set.py", words)
+def test_late_reply_from_a_paused_node_is_allowed(tmp_path: Path) -> None:
+    args = "-w g-set --node-count 3 --time-limit 30 --rate 10 --nemesis pause"
+    run = simulate(tmp_path, ROOT / "tests" / "nodes" / "g_set.py", args)
     assert "late-reply-after-pause" in codes(findings(run)) and not problems(run)
 
 
@@ -170,9 +170,9 @@ def corruptions(run: Record) -> list[Op]:
     return [op for op in run.history if op.f == "start-corrupt" and isinstance(op.value, dict)]
 
 
-def test_corruption_takes_the_state_of_a_minority_that_then_recovers(tmp_path: Path) -> None:
-    words = "-w lin-kv --node-count 5 --time-limit 30 --rate 30 --nemesis corrupt,kill,partition"
-    run = simulate(tmp_path, ROOT / "raft.py", f"{words} --nemesis-interval 0.5 --strict")
+def test_corruption_damages_a_minority_and_raft_recovers(tmp_path: Path) -> None:
+    args = "-w lin-kv --node-count 5 --time-limit 30 --rate 30 --nemesis corrupt,kill,partition"
+    run = simulate(tmp_path, ROOT / "raft.py", f"{args} --nemesis-interval 0.5 --strict")
     assert check_run(run).valid
     assert {len(op.value) for op in corruptions(run)} == {1, 2}
     logs = "".join(path.read_text() for path in run.folder.glob("node-logs/*"))
@@ -181,14 +181,14 @@ def test_corruption_takes_the_state_of_a_minority_that_then_recovers(tmp_path: P
 
 
 @pytest.mark.parametrize(
-    ("nodes", "serving", "is_struck"), [(3, 3, True), (3, 2, False), (2, 2, False)]
+    ("nodes", "serving", "is_corrupted"), [(3, 3, True), (3, 2, False), (2, 2, False)]
 )
-def test_corruption_waits_until_all_of_at_least_three_nodes_serve(
-    nodes: int, serving: int, is_struck: bool, tmp_path: Path
+def test_corruption_requires_three_nodes_that_all_serve_clients(
+    nodes: int, serving: int, is_corrupted: bool, tmp_path: Path
 ) -> None:
     program = ECHO.replace("    node.reply", f"    node.node_id < 'n{serving}' and node.reply")
-    words = f"-w echo --node-count {nodes} --time-limit 20 --nemesis corrupt"
-    assert bool(corruptions(simulate(tmp_path, program, words))) == is_struck
+    args = f"-w echo --node-count {nodes} --time-limit 20 --nemesis corrupt"
+    assert bool(corruptions(simulate(tmp_path, program, args))) == is_corrupted
 
 
 @pytest.mark.parametrize("kind", CORRUPTIONS)

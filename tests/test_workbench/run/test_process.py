@@ -1,4 +1,4 @@
-"""Nodes as real processes: how they start and end, and that none is left behind."""
+"""Nodes as real processes: startup, exit and cleanup."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from workbench.run import cluster, process
 from workbench.run.cluster import MAX_START_DELAY_SECONDS
 from workbench.run.runner import execute
 
-# Answers each request of a client.
+# Runs `start` once, and `serve` before it replies to each request other than init.
 NODE = """#!{python}
 import json, os, subprocess, sys, threading
 
@@ -32,78 +32,78 @@ node_id = None
 {start}
 for line in sys.stdin:
     message = json.loads(line)
-    asked = message["body"]
-    node_id = node_id or asked["node_id"]
-    reply = {{"type": asked["type"] + "_ok", "in_reply_to": asked["msg_id"]}}
-    if asked["type"] != "init":
+    request = message["body"]
+    node_id = node_id or request["node_id"]
+    reply = {{"type": request["type"] + "_ok", "in_reply_to": request["msg_id"]}}
+    if request["type"] != "init":
         {serve}
-    if "echo" in asked:
-        reply["echo"] = asked["echo"]
+    if "echo" in request:
+        reply["echo"] = request["echo"]
     print(json.dumps({{"src": node_id, "dest": message["src"], "body": reply}}), flush=True)
 """
 
 
 def node(folder: Path, start: str = "", serve: str = "pass") -> list[str]:
-    """Writes a node that does this at its start and before each reply. Returns a test's words."""
+    """Writes a NODE program, and returns the arguments that test it."""
     text = NODE.format(python=sys.executable, start=start, serve=serve)
-    words = "test -w echo --node-count 1 --rate 50 --seed 1 --bin"
-    return [*words.split(), str(runnable(folder / "node", text))]
+    args = "test -w echo --node-count 1 --rate 50 --seed 1 --bin"
+    return [*args.split(), str(runnable(folder / "node", text))]
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT, signal.SIGTERM])
-def test_no_process_is_left_behind_however_the_bench_ends(number: int, tmp_path: Path) -> None:
-    """A pipe that the nodes and their children hold open ends with the last of them."""
+def test_no_process_outlives_the_workbench(number: int, tmp_path: Path) -> None:
+    """The nodes' children hold a FIFO open, so it reaches EOF only when all have exited."""
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
     hold = f"""subprocess.Popen(["sleep", "1000"], stderr=open({str(fifo)!r}, "w"))"""
-    busy = "threading.Event().wait(0.002)"  # replies are on their way when the run ends
-    words = [*node(tmp_path, hold, busy), "--concurrency", "50", "--rate", "1000"]
+    busy = "threading.Event().wait(0.002)"  # keeps replies in flight until the run stops
+    argv = [*node(tmp_path, hold, busy), "--concurrency", "50", "--rate", "1000"]
     reader = os.open(fifo, os.O_RDONLY | os.O_NONBLOCK)
-    bench = started(tmp_path, *words, "--node-count", "2")
+    workbench = started(tmp_path, *argv, "--node-count", "2")
     assert not select.select([reader], [], [], 0)[0]
-    bench.send_signal(number)
+    workbench.send_signal(number)
     assert select.select([reader], [], [], 60)[0], "a process still holds the pipe open"
     os.close(reader)
-    bench.communicate()
+    workbench.communicate()
     if number == signal.SIGKILL:
-        assert bench.returncode == -signal.SIGKILL
+        assert workbench.returncode == -signal.SIGKILL
     else:
         name = signal.Signals(number).name
-        assert bench.returncode == 2
+        assert workbench.returncode == 2
         find(saved_findings(tmp_path), "interrupted", case="running", by=name)
 
 
-def test_a_node_does_not_outlive_a_bench_that_dies_while_it_starts(tmp_path: Path) -> None:
-    """Here the bench is killed between the fork and the exec of a node.
+def test_guard_kills_a_node_that_was_still_starting(tmp_path: Path) -> None:
+    """The workbench is killed between a node's fork and exec.
 
-    A pipe that all hold open ends with the last of them, which is the guard.
+    All processes inherit stderr, so it reaches EOF when the last one, the guard, exits.
     """
-    tries = tmp_path / "tries"
-    tries.mkdir()
-    bench = f"""
+    trials = tmp_path / "trials"
+    trials.mkdir()
+    script = f"""
 import os, signal, subprocess
 from pathlib import Path
 from workbench.run.guard import Guard
-guard = Guard(Path({str(tries)!r}))
+guard = Guard(Path({str(trials)!r}))
 
-def begin():
+def before_exec():
     guard.join()
     os.kill(os.getppid(), signal.SIGKILL)
 
-subprocess.Popen(["sleep", "1000"], preexec_fn=begin)
+subprocess.Popen(["sleep", "1000"], preexec_fn=before_exec)
 """
     reader, writer = os.pipe()
-    done = subprocess.run([sys.executable, "-c", bench], cwd=ROOT / "tests", stderr=writer)
+    done = subprocess.run([sys.executable, "-c", script], cwd=ROOT / "tests", stderr=writer)
     os.close(writer)
     assert done.returncode == -signal.SIGKILL
     assert select.select([reader], [], [], 60)[0] and not os.read(reader, 1000)
     os.close(reader)
-    assert not tries.exists()
+    assert not trials.exists()
 
 
-def run(folder: Path, words: list[str], more: str = "") -> Record:
+def run(folder: Path, argv: list[str], more: str = "") -> Record:
     """Runs a test in this process."""
-    record = Record(parse([*words[1:], *shlex.split(more)]), folder)
+    record = Record(parse([*argv[1:], *shlex.split(more)]), folder)
     execute(record)
     return record
 
@@ -149,17 +149,17 @@ def test_program_that_cannot_be_executed_aborts_the_run(
     find(problems(run(tmp_path, argv)), "cannot-start", case=case, output=first_line)
 
 
-def test_a_closed_stdout_of_the_bench_ends_the_run(tmp_path: Path) -> None:
-    bench = started(tmp_path, *node(tmp_path), "--time-limit", "1000")
-    assert bench.stdout
-    bench.stdout.close()
-    assert bench.wait() == 255
+def test_run_stops_when_the_workbench_cannot_write_to_stdout(tmp_path: Path) -> None:
+    workbench = started(tmp_path, *node(tmp_path), "--time-limit", "1000")
+    assert workbench.stdout
+    workbench.stdout.close()
+    assert workbench.wait() == 255
     assert (tmp_path / "store" / "latest" / "history.edn").exists()
 
 
 def test_closed_stdout_explains_a_timeout(tmp_path: Path) -> None:
-    words = node(tmp_path, serve="os.close(1); threading.Event().wait()")
-    record = run(tmp_path, words, """--time-limit 0.1 --operations '[0 0 :echo "x"]'""")
+    argv = node(tmp_path, serve="os.close(1); threading.Event().wait()")
+    record = run(tmp_path, argv, """--time-limit 0.1 --operations '[0 0 :echo "x"]'""")
     assert matches(findings(record)[0], "stdout-stuck", case="closed")
 
 
@@ -179,18 +179,18 @@ def test_closed_stdout_explains_a_timeout(tmp_path: Path) -> None:
 def test_init_timeout_is_explained(
     start: str, code: Code, case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster, "INIT_TIMEOUT_SECONDS", 5.0)  # for Python on a busy machine
+    monkeypatch.setattr(cluster, "INIT_TIMEOUT_SECONDS", 5.0)  # lets Python start on a busy machine
     cause, reason = findings(run(tmp_path, node(tmp_path, f"{start}; threading.Event().wait()")))
     assert matches(cause, code, case=case) and matches(reason, "setup-timeout", type="init")
 
 
 @pytest.mark.parametrize("times", [1, 2])
-def test_an_init_ok_may_have_any_fields_and_a_second_one_is_a_warning(
+def test_init_ok_may_have_extra_fields_and_a_duplicate_is_a_warning(
     times: int, tmp_path: Path
 ) -> None:
-    start = f"""asked = json.loads(sys.stdin.readline())
-body = {{**asked["body"], "type": "init_ok", "in_reply_to": 1}}
-line = json.dumps({{"src": "n0", "dest": asked["src"], "body": body}}) + "\\n"
+    start = f"""request = json.loads(sys.stdin.readline())
+body = {{**request["body"], "type": "init_ok", "in_reply_to": 1}}
+line = json.dumps({{"src": "n0", "dest": request["src"], "body": body}}) + "\\n"
 node_id = "n0"
 print({times} * line, end="", flush=True)"""
     record = run(tmp_path, node(tmp_path, start), "--time-limit 1")
@@ -198,15 +198,15 @@ print({times} * line, end="", flush=True)"""
     assert ("duplicate-init-ok" in codes(findings(record))) == (times == 2)
 
 
-def test_a_message_that_is_just_being_printed_does_not_lack_its_newline() -> None:
+def test_half_written_message_does_not_count_as_a_missing_newline() -> None:
     assert not Pipes.of(None, b'{"src": "n0", "bo', is_closed=False).partial_bytes
     assert Pipes.of(None, b'{"src": "n0"}', is_closed=False).partial_bytes
 
 
-def test_killed_and_paused_processes_come_back(tmp_path: Path) -> None:
-    words = "-w lin-kv --concurrency 100n --time-limit 2"
+def test_killed_and_paused_processes_serve_again(tmp_path: Path) -> None:
+    args = "-w lin-kv --concurrency 100n --time-limit 2"
     faults = "--nemesis kill,pause --nemesis-interval 0.2 --kill-targets one"
-    record = run(tmp_path, node(tmp_path), f"{words} {faults}")
+    record = run(tmp_path, node(tmp_path), f"{args} {faults}")
     steps = [op.f for op in record.history if op.process == "nemesis"]
     assert not problems(record) and {"stop-kill", "stop-pause"} <= {*steps}
     log = (tmp_path / "node-logs" / "n0.log").read_text()
@@ -215,7 +215,7 @@ def test_killed_and_paused_processes_come_back(tmp_path: Path) -> None:
     assert any(op.type == "ok" and op.time > restarted for op in record.history)
 
 
-def test_the_first_node_starts_last_and_messages_to_it_wait(tmp_path: Path) -> None:
+def test_first_node_starts_last_and_its_messages_are_queued(tmp_path: Path) -> None:
     program = 'node.on_init(lambda: node.send("n0", {"type": "hello"}))'
     for seed in range(20):
         record = simulate(tmp_path, program, f"-w echo --node-count 3 --rate 0 --seed {seed}")
@@ -226,12 +226,12 @@ def test_the_first_node_starts_last_and_messages_to_it_wait(tmp_path: Path) -> N
         assert len(hellos) == 3 and all(message.received_at for message in hellos)
 
 
-def test_a_node_knows_its_id_when_a_timer_of_100_ms_ends(tmp_path: Path) -> None:
+def test_init_arrives_before_a_100_ms_timer_fires(tmp_path: Path) -> None:
     timer = "threading.Timer(0.1, lambda: node_id or os._exit(3)).start()"
     late = 0
     for seed in range(20):
         folder = tmp_path / str(seed)
         folder.mkdir()
-        words = f"--node-count 3 --rate 0 --time-limit 0.15 --seed {seed}"
-        late += bool(run(folder, node(folder, timer), words).metadata.abort)
-    assert late < 4  # on a busy machine, a process may be late by itself
+        args = f"--node-count 3 --rate 0 --time-limit 0.15 --seed {seed}"
+        late += bool(run(folder, node(folder, timer), args).metadata.abort)
+    assert late < 4  # a busy machine may delay a few processes

@@ -1,4 +1,4 @@
-"""Simulated nodes: a seed repeats a run, kills strike anywhere, and what cannot be simulated."""
+"""Simulated nodes: determinism, blocking handlers, kills, time limits and breakpoints."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ EVERY_FAULT = "partition,loss,duplicate,pause,clock,kill"
 
 
 def pythons() -> list[str]:
-    """An interpreter of each version from 3.10 to 3.13 that is installed."""
+    """Returns this interpreter and one for each other installed version from 3.10 to 3.13."""
     names = [f"python3.{minor}" for minor in range(10, 14)]
     installed = Path.home().glob(".pyenv/versions/3.1[0-3].*/bin/python3")
     candidates = {sys.executable, *map(str, installed), *filter(None, map(shutil.which, names))}
@@ -36,19 +36,19 @@ def pythons() -> list[str]:
     by_version = {}
     for python in sorted(candidates):
         done = subprocess.run([python, "-c", version], capture_output=True, text=True)
-        if done.returncode == 0:  # else it is a shim of a version that is not installed
+        if done.returncode == 0:  # a pyenv shim fails if its version is not active
             by_version[done.stdout] = python
     return [*by_version.values()]
 
 
-def written(folder: Path, python: str, seed: int = 1) -> dict[str, str]:
-    """Runs raft.py with every fault. Returns the files of the run."""
+def run_files(folder: Path, python: str, seed: int = 1) -> dict[str, str]:
+    """Simulates raft.py with every fault, and returns the contents of the run's files."""
     folder.mkdir()
-    words = f"""-w lin-kv --bin {ROOT}/raft.py --simulate --seed {seed} --node-count 3 --rate 100
+    args = f"""-w lin-kv --bin {ROOT}/raft.py --simulate --seed {seed} --node-count 3 --rate 100
         --time-limit 5 --latency 10 --latency-dist exponential --nemesis-interval 1
         --search 0 --nemesis {EVERY_FAULT} -- --data-dir {{run}}/data"""
     environment = {**ENVIRONMENT, "MAELSTROM_REPORT": "yes", "PYTHONHASHSEED": "random"}
-    command = [python, str(ROOT / "maelstrom"), "test", *words.split()]
+    command = [python, str(ROOT / "maelstrom"), "test", *args.split()]
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     run = folder / "store" / "latest"
@@ -57,36 +57,37 @@ def written(folder: Path, python: str, seed: int = 1) -> dict[str, str]:
     return {path.name: path.read_text().replace(os.path.realpath(run), "") for path in paths}
 
 
-def test_a_seed_gives_the_same_files_in_each_python_and_with_any_hash_seed(tmp_path: Path) -> None:
-    first = written(tmp_path / "first", sys.executable)
+def test_seed_produces_the_same_files_with_any_python_and_hash_seed(tmp_path: Path) -> None:
+    first = run_files(tmp_path / "first", sys.executable)
     assert len(first) == 6 and first["history.edn"].count(":ok") > 50
     for number, python in enumerate(pythons()):
-        again = written(tmp_path / str(number), python)
+        again = run_files(tmp_path / str(number), python)
         assert [name for name in first if again[name] != first[name]] == [], python
-    assert written(tmp_path / "other", sys.executable, 3)["history.edn"] != first["history.edn"]
+    assert run_files(tmp_path / "other", sys.executable, 3)["history.edn"] != first["history.edn"]
 
 
-CHANCE = """#!/usr/bin/env python3
+NONDETERMINISTIC = """#!/usr/bin/env python3
 import random, secrets, sys, time, uuid
 from node import Node
 node = Node()
 print(random.random(), random.Random().random(), uuid.uuid4(), secrets.token_hex(), time.time(),
+      secrets.randbelow(10**9), random.SystemRandom().random(), random.seed(), random.random(),
       time.time_ns(), time.monotonic(), time.perf_counter(), {*"abcdefgh"}, file=sys.stderr)
 node.main()
 """
 
 
-def test_a_seed_repeats_the_order_of_sets_and_all_that_a_program_draws(tmp_path: Path) -> None:
-    program = runnable(tmp_path / "program.py", CHANCE)
-    words = f"test -w echo --simulate --seed 1 --bin {program} --rate 0 --time-limit 1"
+def test_seed_determines_random_numbers_times_and_set_order(tmp_path: Path) -> None:
+    program = runnable(tmp_path / "program.py", NONDETERMINISTIC)
+    args = f"test -w echo --simulate --seed 1 --bin {program} --rate 0 --time-limit 1"
     for hash_seed in "1", "random":
-        maelstrom(tmp_path, *words.split(), PYTHONHASHSEED=hash_seed)
+        maelstrom(tmp_path, *args.split(), PYTHONHASHSEED=hash_seed)
     first, second = (log.read_text() for log in tmp_path.glob("store/echo/2*/node-logs/n1.log"))
     assert first == second and "{'" in first
 
 
-def test_blocking_handlers_wait_in_virtual_time_and_let_others_go_on(tmp_path: Path) -> None:
-    """While one holds the lock, others wait for it. The clients are faster than 1 / 120 ms."""
+def test_blocking_handlers_wait_in_virtual_time(tmp_path: Path) -> None:
+    """Each handler holds the lock for 120 ms, and the clients keep others queued behind it."""
     blocking = """
 lock, inside = threading.Lock(), []
 
@@ -107,8 +108,8 @@ def echo(msg):
     assert len(gaps) > 20 and {round(gap / SECOND, 2) for gap in gaps} == {0.12}
 
 
-def test_a_handler_gets_a_lock_that_a_sleeping_one_holds(tmp_path: Path) -> None:
-    """As in real time, where it waits for it. The import makes locks that outlive the program."""
+def test_handler_can_acquire_a_lock_held_by_a_sleeping_handler(tmp_path: Path) -> None:
+    """In real time, it would simply wait. The import creates locks that outlive the program."""
     program = """
 from concurrent.futures import ThreadPoolExecutor
 locks = threading.Lock(), threading.RLock()
@@ -128,10 +129,10 @@ node.every(0.03, lambda: node.send(node.node_id, {"type": "hello"}))
     assert not problems(run) and {op.type for op in ends(run)} == {"ok"}
 
 
-def test_timers_go_by_the_nodes_clock(tmp_path: Path) -> None:
+def test_timers_follow_the_nodes_clock(tmp_path: Path) -> None:
     tick = 'node.every(0.1, lambda: node.send(node.node_id, {"type": "tick"}))'
-    words = "-w echo --rate 0 --time-limit 5 --nemesis clock --nemesis-interval 1000 --seed 3"
-    run = simulate(tmp_path, tick, words)
+    args = "-w echo --rate 0 --time-limit 5 --nemesis clock --nemesis-interval 1000 --seed 3"
+    run = simulate(tmp_path, tick, args)
     rate = run.history[1].value["n0"]
     sent = [message.sent_at for message in run.messages if message.type == "tick"]
     gaps = {round(after - before, -2) for before, after in pairwise(sent[1:])}
@@ -151,7 +152,7 @@ node.on_init(open)
 
 @node.on("echo")
 def echo(msg):
-    node.log("began")
+    node.log("started")
     with db:
         db.execute("INSERT INTO rows VALUES (1)")
         node.log("wrote one")
@@ -165,13 +166,13 @@ def echo(msg):
 """
 
 
-def test_a_kill_strikes_before_any_statement_and_in_the_midst_of_the_output(tmp_path: Path) -> None:
-    words = "--rate 50 --concurrency 300 --nemesis kill --nemesis-interval 0.5 --kill-targets one"
-    run = simulate(tmp_path, STORE, f"-w echo {words} -- {tmp_path}")
+def test_kill_can_interrupt_a_transaction_or_the_output_of_a_turn(tmp_path: Path) -> None:
+    args = "--rate 50 --concurrency 300 --nemesis kill --nemesis-interval 0.5 --kill-targets one"
+    run = simulate(tmp_path, STORE, f"-w echo {args} -- {tmp_path}")
     assert not problems(run)
     (log,) = tmp_path.glob("*/node-logs/n0.log")
-    last_words = Counter(re.findall(r"\d  (.*)\n.*--- n0: killed", log.read_text()))
-    assert {"began", "wrote one", "wrote both", "committed"} <= last_words.keys()
+    last_lines = Counter(re.findall(r"\d  (.*)\n.*--- n0: killed", log.read_text()))
+    assert {"started", "wrote one", "wrote both", "committed"} <= last_lines.keys()
     assert all(int(rows) % 2 == 0 for rows in re.findall("rows: (.*)", log.read_text()))
     hellos = [message.body for message in run.messages if message.type == "hello"]
     assert {*Counter(hellos).values()} == {1, 2, 3}
@@ -202,10 +203,8 @@ def test_endless_loop_aborts_the_run(
 
 
 @pytest.mark.parametrize("blocking", [False, True])
-def test_a_handler_is_not_blamed_for_the_time_in_which_the_bench_was_stopped(
-    blocking: bool, tmp_path: Path
-) -> None:
-    """As with Ctrl-Z. A shell lets it go on."""
+def test_time_limit_excludes_time_spent_suspended(blocking: bool, tmp_path: Path) -> None:
+    """The handler suspends the workbench, as Ctrl-Z would, and a shell resumes it."""
     stop = f"kill -STOP $PPID; sleep {simulation.MAX_TURN_SECONDS + 1}; kill -CONT $PPID"
     program = runnable(
         tmp_path / "program.py",
@@ -218,12 +217,12 @@ def echo(msg):
     node.reply(msg, {{"type": "echo_ok", "echo": "x"}})
 """),
     )
-    words = f"test -w echo --simulate --node-count 1 --time-limit 1 --bin {program}"
-    status, out, _ = maelstrom(tmp_path, *words.split(), "--operations", '[0 0 :echo "x"]')
+    args = f"test -w echo --simulate --node-count 1 --time-limit 1 --bin {program}"
+    status, out, _ = maelstrom(tmp_path, *args.split(), "--operations", '[0 0 :echo "x"]')
     assert status == 0, out
 
 
-def test_a_handler_is_not_blamed_for_the_wait_for_a_core(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_time_limit_excludes_time_spent_waiting_for_a_cpu(monkeypatch: pytest.MonkeyPatch) -> None:
     def alarm(time: float, waited: float) -> None:
         monkeypatch.setattr(clock, "REAL_TIME", lambda: time)
         monkeypatch.setattr(clock, "core_wait", lambda: waited)
@@ -231,14 +230,14 @@ def test_a_handler_is_not_blamed_for_the_wait_for_a_core(monkeypatch: pytest.Mon
 
     watchdog = clock.Watchdog()
     watchdog.start(5)
-    watchdog.stop()  # this test gives the alarms
+    watchdog.stop()  # the test delivers the alarms itself
     alarm(time=0, waited=0)
     alarm(time=60, waited=56)
     with pytest.raises(clock.Overdue):
         alarm(time=61, waited=56)
 
 
-REFUSED = {
+UNSUPPORTED = {
     "threading.Timer(1, print).start()": "thread",
     "def echo(msg): threading.Thread(target=print).start()\n"
     "node.on('echo', echo, blocking=True)": "thread",
@@ -246,22 +245,26 @@ REFUSED = {
 }
 
 
-@pytest.mark.parametrize("program", REFUSED)
+@pytest.mark.parametrize("program", UNSUPPORTED)
 def test_threads_and_sleeps_cannot_be_simulated(program: str, tmp_path: Path) -> None:
-    find(problems(simulate(tmp_path, program, "-w echo")), "cannot-simulate", case=REFUSED[program])
+    find(
+        problems(simulate(tmp_path, program, "-w echo")),
+        "cannot-simulate",
+        case=UNSUPPORTED[program],
+    )
 
 
-def test_the_nodes_of_a_run_share_the_time_but_no_module(tmp_path: Path) -> None:
-    """Also if it is imported by a handler."""
-    (tmp_path / "beside.py").write_text("seen = []")
+def test_nodes_share_virtual_time_but_not_modules(tmp_path: Path) -> None:
+    """This holds even for a module that is first imported inside a handler."""
+    (tmp_path / "sibling.py").write_text("seen = []")
     program = runnable(
         tmp_path / "program.py",
         NODE.format("""
 @node.on_init
 def init():
-    import beside
-    beside.seen.append(node.node_id)
-    node.log(f"{beside.seen} {time.time() < 1} {time.perf_counter_ns() < 1e9}")
+    import sibling
+    sibling.seen.append(node.node_id)
+    node.log(f"{sibling.seen} {time.time() < 1} {time.perf_counter_ns() < 1e9}")
 """),
     )
     simulate(tmp_path, program, "-w echo --node-count 3 --rate 0 --time-limit 1")
@@ -271,19 +274,19 @@ def init():
         assert f"['n{number}'] True True" in log
 
 
-def test_each_life_of_each_node_has_its_own_arguments(tmp_path: Path) -> None:
-    words = "-w echo --node-count 3 --time-limit 5 --nemesis kill --nemesis-interval 1 -- x"
-    assert not problems(simulate(tmp_path, f"sys.argv.pop(1)\n{ECHO}", words))
+def test_each_incarnation_has_its_own_argv(tmp_path: Path) -> None:
+    args = "-w echo --node-count 3 --time-limit 5 --nemesis kill --nemesis-interval 1 -- x"
+    assert not problems(simulate(tmp_path, f"sys.argv.pop(1)\n{ECHO}", args))
 
 
-def test_a_program_may_exit_after_its_main(tmp_path: Path) -> None:
+def test_program_may_exit_after_main(tmp_path: Path) -> None:
     text = NODE.format(ECHO).replace("node.main()", "sys.exit(node.main())")
     program = runnable(tmp_path / "program.py", text)
     run = simulate(tmp_path, program, "-w echo --time-limit 1")
     assert ends(run) and not problems(run)
 
 
-def test_ctrl_c_ends_a_handler_that_never_returns(tmp_path: Path) -> None:
+def test_ctrl_c_interrupts_a_handler_that_never_returns(tmp_path: Path) -> None:
     program = f"import os\n{ECHO}    os.kill(os.getpid(), 2)\n    while True: pass"
     run = simulate(tmp_path, program, "-w echo")
     find(problems(run), "cannot-simulate", function="echo", location="program.py:11")
@@ -306,15 +309,15 @@ def test_program_that_is_not_a_node_aborts_the_run(text: str, tmp_path: Path) ->
     find(problems(simulate(tmp_path, program, "-w echo")), code, **fields)
 
 
-def test_constants_replace_those_of_the_program_and_later_ones_derive_from_them(
+def test_overridden_constant_affects_constants_derived_from_it(
     tmp_path: Path,
 ) -> None:
     program = f"LIMIT = 5\nDOUBLE = 2 * LIMIT\nnode.log(f'double: {{DOUBLE}}')\n{ECHO}"
-    words = "-w echo --time-limit 1 --constants"
-    assert not problems(simulate(tmp_path, program, f"{words} LIMIT=7"))
+    args = "-w echo --time-limit 1 --constants"
+    assert not problems(simulate(tmp_path, program, f"{args} LIMIT=7"))
     (log,) = tmp_path.glob("*/node-logs/n0.log")
     assert "double: 14" in log.read_text()
-    find(problems(simulate(tmp_path, program, f"{words} SIZE=7")), "cannot-start", names=["SIZE"])
+    find(problems(simulate(tmp_path, program, f"{args} SIZE=7")), "cannot-start", names=["SIZE"])
 
 
 class SlowTerminal(io.StringIO):

@@ -1,4 +1,4 @@
-"""Nodes that violate the protocol get the right exit status and finding."""
+"""Nodes that violate the protocol get the expected exit status and finding."""
 
 from __future__ import annotations
 
@@ -23,28 +23,28 @@ NODE = """\
 #!{python}
 import json, sys
 
-def answer(line):
+def make_reply(line):
     message = json.loads(line)
-    asked = message["body"]
-    body = {{"type": asked["type"] + "_ok", "in_reply_to": asked["msg_id"]}}
-    if asked["type"] == "echo":
-        body["echo"] = asked["echo"]
+    request = message["body"]
+    body = {{"type": request["type"] + "_ok", "in_reply_to": request["msg_id"]}}
+    if request["type"] == "echo":
+        body["echo"] = request["echo"]
     reply = {{"src": message["dest"], "dest": message["src"], "body": body}}
-    return asked, body, reply
+    return request, body, reply
 
 for line in sys.stdin:
-    if '"echo_ok"' in line:  # its own reply has come back
+    if '"echo_ok"' in line:  # it sent its reply to itself
         print('{{"src": "n0", "dest": "n0", "body": {{"type": "hello"}}}}', flush=True)
     if '"echo_ok"' in line or '"hello"' in line:
         continue
-    asked, body, reply = answer(line)
+    request, body, reply = make_reply(line)
     text = json.dumps(reply)
-    if asked["type"] == "echo":
+    if request["type"] == "echo":
         {bug}
     print(text, flush=True)
 """
-LATE_START = "20"  # a seed with which n0 starts almost 40 ms after the others
-# Given operations are done even if a busy machine lets the time limit pass before they begin.
+LATE_START_SEED = "20"  # a seed with which n0 starts almost 40 ms after the others
+# Scheduled operations run even if a busy machine misses the time limit.
 TWO_ECHOES = (
     "--time-limit",
     "0.1",
@@ -53,7 +53,7 @@ TWO_ECHOES = (
     "--operations",
     '[0 0 :echo "a"] [0 1 :echo "b"]',
 )
-# A statement that the node runs before each reply: the exit status, and the expected finding.
+# Maps a statement that the node runs before each reply to the expected exit status and finding.
 BUGS: dict[str, tuple[int, Code | None, dict[str, Any]]] = {
     "pass": (0, None, {}),
     "text += '\\n' + text": (0, None, {}),
@@ -70,7 +70,7 @@ BUGS: dict[str, tuple[int, Code | None, dict[str, Any]]] = {
         {"location": "/me/node.php:8"},
     ),
     "continue": (1, "never-ok", {"outcomes": [[2, "timeout", "", ""]], "timeout": 5.0}),
-    "reply['body']['in_reply_to'] = str(asked['msg_id']); text = json.dumps(reply)": (
+    "reply['body']['in_reply_to'] = str(request['msg_id']); text = json.dumps(reply)": (
         1,
         "misaddressed-reply",
         {"case": "wrong-id", "actual": '"1"', "expected": 1},
@@ -91,7 +91,7 @@ BUGS: dict[str, tuple[int, Code | None, dict[str, Any]]] = {
         {"error": "KeyError: 7"},
     ),
     "reply['dest'] = 'c0'; text = json.dumps(reply)": (1, "late-reply", {"case": "init"}),
-    "if asked.get('echo') == 'b': reply['body'].update(type='error', code=11)\n"
+    "if request.get('echo') == 'b': reply['body'].update(type='error', code=11)\n"
     "    text = json.dumps(reply)": (1, "echo-failed", {"failures": 1}),
     "body['server'] = 1; text = json.dumps(reply)": (
         1,
@@ -125,7 +125,7 @@ def test_buggy_node_is_diagnosed(bug: str, tmp_path: Path) -> None:
         find(saved_findings(tmp_path), code, **fields)
 
 
-TALKING = """\
+PEER_NODE = """\
 #!{python}
 import json, time
 
@@ -133,14 +133,14 @@ def send(dest, type, **body):
     message = {{"src": me, "dest": dest, "body": {{"type": type, **body}}}}
     print(json.dumps(message), flush=True)
 
-# Without a buffer, so that the next message stays in the pipe, where the bench can see it.
+# Read unbuffered, so that the next message stays in the pipe, where the workbench can see it.
 for number, line in enumerate(open(0, "rb", buffering=0)):
     message = json.loads(line)
-    me, src, asked = message["dest"], message["src"], message["body"]
+    me, src, request = message["dest"], message["src"], message["body"]
     other = "n1" if me == "n0" else "n0"
-    if asked["type"] == "init":
-        send(src, "init_ok", in_reply_to=asked["msg_id"])
-    elif "in_reply_to" not in asked:
+    if request["type"] == "init":
+        send(src, "init_ok", in_reply_to=request["msg_id"])
+    elif "in_reply_to" not in request:
         {bug}
 """
 
@@ -156,7 +156,7 @@ def test_node_that_blocks_on_a_request_is_reported(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(timeouts, "PIPE_LAG", 3 * SECOND)  # enough even on a busy machine
     bug = f"send({dest}, 'read', key=1, msg_id=number); time.sleep(99)"
-    node = runnable(tmp_path / "node", TALKING.format(python=sys.executable, bug=bug))
+    node = runnable(tmp_path / "node", PEER_NODE.format(python=sys.executable, bug=bug))
     cli.main(["test", "-w", "echo", "--bin", str(node), "--node-count", "2", *TWO_ECHOES])
     chain = find(saved_findings(tmp_path), "stdin-unread", case="waiting").details["chain"]
     assert {link["peer"] for link in chain} == peers
@@ -166,16 +166,16 @@ def test_node_that_blocks_on_a_request_is_reported(
 def test_hint_for_missing_node_py_works(tmp_path: Path) -> None:
     node = tmp_path / "echo"
     shutil.copy(ROOT / "tests" / "nodes" / "echo.py", node)
-    words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "1", *TWO_ECHOES]
-    status, out, _ = maelstrom(tmp_path, *words, PYTHONPATH="")
+    argv = ["test", "-w", "echo", "--bin", str(node), "--node-count", "1", *TWO_ECHOES]
+    status, out, _ = maelstrom(tmp_path, *argv, PYTHONPATH="")
     assert status == 255 and f"PYTHONPATH={ROOT}" in out
     (command,) = (line for line in out.splitlines() if "ln -s" in line)
     subprocess.run(shlex.split(command), check=True)
-    assert maelstrom(tmp_path, *words, PYTHONPATH="")[0] == 0
+    assert maelstrom(tmp_path, *argv, PYTHONPATH="")[0] == 0
 
 
 def test_crash_on_a_message_before_init_is_explained(tmp_path: Path) -> None:
-    """A shell starts at once, so n1 sends before the bench has started n0."""
+    """A shell starts quickly, so n1 sends its message before the workbench has started n0."""
     node = runnable(
         tmp_path / "node",
         """\
@@ -189,6 +189,16 @@ echo '{"src": "n1", "dest": "n0", "body": {"type": "hello"}}'
 sleep 9
 """,
     )
-    words = ["test", "-w", "echo", "--bin", str(node), "--node-count", "2", "--seed", LATE_START]
-    assert maelstrom(tmp_path, *words)[0] == 255
+    argv = [
+        "test",
+        "-w",
+        "echo",
+        "--bin",
+        str(node),
+        "--node-count",
+        "2",
+        "--seed",
+        LATE_START_SEED,
+    ]
+    assert maelstrom(tmp_path, *argv)[0] == 255
     find(saved_findings(tmp_path), "message-before-init", nodes=["n0"], sender="n1")
