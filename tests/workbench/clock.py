@@ -237,7 +237,7 @@ class VirtualTime(asyncio.AbstractEventLoop):
 # Signals
 
 
-def core_wait() -> float:
+def cpu_wait() -> float:
     """Returns the total seconds that this process has waited for a CPU, or 0 outside Linux."""
     try:
         return int(Path("/proc/self/schedstat").read_text().split()[1]) / SECOND
@@ -270,7 +270,7 @@ class Watchdog:
             self.start(ALARM_SECONDS)
 
     def on_alarm(self, number: int, frame: object) -> None:
-        time = REAL_TIME() - core_wait()
+        time = REAL_TIME() - cpu_wait()
         if self._first_alarm_at is None or self.is_suspended:
             self._first_alarm_at = time
         elif time - self._first_alarm_at >= self._limit:

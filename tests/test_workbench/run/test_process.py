@@ -87,7 +87,7 @@ from workbench.run.guard import Guard
 guard = Guard(Path({str(trials)!r}))
 
 def before_exec():
-    guard.join()
+    guard.register_self()
     os.kill(os.getppid(), signal.SIGKILL)
 
 subprocess.Popen(["sleep", "1000"], preexec_fn=before_exec)

@@ -225,7 +225,7 @@ def echo(msg):
 def test_time_limit_excludes_time_spent_waiting_for_a_cpu(monkeypatch: pytest.MonkeyPatch) -> None:
     def alarm(time: float, waited: float) -> None:
         monkeypatch.setattr(clock, "REAL_TIME", lambda: time)
-        monkeypatch.setattr(clock, "core_wait", lambda: waited)
+        monkeypatch.setattr(clock, "cpu_wait", lambda: waited)
         watchdog.on_alarm(0, None)
 
     watchdog = clock.Watchdog()

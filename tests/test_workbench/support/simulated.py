@@ -38,7 +38,6 @@ def simulate(folder: Path, program: Path | str, args: str) -> Record:
     `program` is either a path, or source code to insert between `node = Node()` and `node.main()`.
     """
     folder = Path(tempfile.mkdtemp(dir=folder))
-    (folder / "node-logs").mkdir()
     if isinstance(program, str):
         program = runnable(folder / "program.py", NODE.format(program))
     command = f"--bin {shlex.quote(str(program))} --simulate --seed 1 --node-count 1 {args}"

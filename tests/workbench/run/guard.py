@@ -45,7 +45,7 @@ class Guard:
         assert self._process.stdin
         self._pipe = self._process.stdin
 
-    def join(self) -> None:
+    def register_self(self) -> None:
         """Moves the calling process into a new process group, and registers that group.
 
         A child calls this between fork and exec, so its program never runs unguarded.
@@ -53,16 +53,16 @@ class Guard:
         os.setpgid(0, 0)
         os.write(self._pipe.fileno(), b"%d\n" % os.getpid())
 
-    def forget(self, group: int) -> None:
+    def unregister(self, group: int) -> None:
         """Unregisters a process group that has exited, because its id may be reused."""
         with suppress(OSError):  # someone has killed the guard
             self._pipe.write(b"%d\n" % group)
 
-    def leave(self) -> None:
+    def detach(self) -> None:
         """Closes this process's copy of the pipe, so that the guard does not wait for it."""
         self._pipe.close()
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Closes the pipe, and waits up to 10 s for the guard to clean up and exit."""
         with suppress(subprocess.TimeoutExpired):  # a daemonized process may still hold the pipe
             self._process.communicate(timeout=10)

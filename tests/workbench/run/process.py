@@ -170,7 +170,7 @@ class Process:
                 bufsize=0,
                 cwd=tempfile.gettempdir(),
                 env=self._env,
-                preexec_fn=self._guard.join,
+                preexec_fn=self._guard.register_self,
             )
         except OSError as error:
             raise _start_failure(self._argv[0], error) from error
@@ -231,7 +231,7 @@ class Process:
         process, self._process = self._process, None
         assert process
         process.wait()
-        self._guard.forget(process.pid)
+        self._guard.unregister(process.pid)
         self._stdin.close()
         self._stdout.close()
         self._stderr.close()

@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from workbench.clock import SECOND, Stop, core_wait
+from workbench.clock import SECOND, Stop, cpu_wait
 from workbench.explain.node_bugs import errors_in_logs
 from workbench.model import schedule
 from workbench.model.finding import Code
@@ -140,12 +140,12 @@ def run_trial(options: Options, folder: Path) -> Counterexample | None:
     """Runs a trial in the new directory `folder`, which is kept only if the trial fails."""
     folder.mkdir()
     record = Record(options, folder, journal=LimitedJournal())
-    wait_before = core_wait()
+    wait_before = cpu_wait()
     with suppress(TooManyMessages):
         with _working_directory(folder):
             run_test(record)
         # On an overloaded machine, even correct nodes miss real-time deadlines.
-        was_starved = not options.simulate and core_wait() - wait_before >= MAX_CPU_WAIT_SECONDS
+        was_starved = not options.simulate and cpu_wait() - wait_before >= MAX_CPU_WAIT_SECONDS
         failure = failure_of(record)
         if failure and not was_starved and not record.metadata.interruption:
             write_run(record)

@@ -43,7 +43,7 @@ class Background:
     """
 
     def __init__(self, work: Callable[[Connection], object], folder: Path | None = None) -> None:
-        guard()  # must exist before the fork, so that the child can join it
+        guard()  # must exist before the fork, so that the child can register with it
         node_guard = Guard(folder)
         self.pipe, child_pipe = FORK.Pipe()
         process = FORK.Process(target=_child_main, args=(work, child_pipe, node_guard))
@@ -54,8 +54,8 @@ class Background:
 
 def _child_main(work: Callable[[Connection], object], pipe: Connection, node_guard: Guard) -> None:
     # The parent's guard kills this process. The nodes that it starts go to their own guard.
-    guard().join()
-    guard().leave()
+    guard().register_self()
+    guard().detach()
     guards.append(node_guard)
     for number in (*STOP_SIGNALS, signal.SIGALRM):
         signal.signal(number, signal.SIG_DFL)
@@ -71,7 +71,7 @@ def _kill(process: ForkProcess, node_guard: Guard) -> None:
         os.killpg(process.pid or 0, signal.SIGKILL)
     process.kill()
     process.join()
-    node_guard.end()
+    node_guard.close()
 
 
 # Memory and CPU
