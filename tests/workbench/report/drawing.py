@@ -34,11 +34,11 @@ STYLE = """
 svg { background: var(--paper); color: var(--ink); }
 text { font: 13px system-ui, sans-serif; fill: currentColor; }
 path { fill: none; stroke: currentColor; stroke-width: 2px; marker-end: url(#head); }
-rect { fill-opacity: .5; }
+rect { fill: color-mix(in srgb, var(--colour) 50%, var(--paper)); }
 .track { opacity: .2; marker-end: none; }
-.ok { fill: var(--ok); }
-.info { fill: var(--info); }
-.fail { fill: var(--fail); }
+.ok { --colour: var(--ok); }
+.info { --colour: var(--info); }
+.fail { --colour: var(--fail); }
 text.bad { fill: var(--bad); font-weight: 600; }
 path.bad, rect.bad { stroke: var(--bad); stroke-width: 3px; }
 """

@@ -31,7 +31,8 @@ CLIENTS_LANE = "clients"
 HEADER_HEIGHT = 26
 ROW_HEIGHT = 20
 LABEL_OFFSET = 6  # keeps a label's halo from covering its arrow
-MIN_LANE_WIDTH = 38  # pixels
+MIN_LANE_WIDTH = 38
+LABEL_WIDTH = 40  # characters of a message's fields; more would cover the arrows
 CHARS_PER_PERCENT = 1.7  # on a desktop screen
 
 DATE_PREFIX = re.compile(r"^\d{4}[-/]\d\d[-/]\d\d[T ][\d:.,]+Z?\s*")
@@ -221,7 +222,7 @@ def _label(message: Envelope, x1: float, x2: float, y: int, is_marked: bool, not
     if direction < 0 and len(name) > x1 * CHARS_PER_PERCENT:  # it would cover the timestamps
         x, direction = x2, 1
     room = int((100 - x if direction > 0 else x) * CHARS_PER_PERCENT) - len(name)
-    fields = shorten(fields, min(room, MAX_VALUE_CHARS)) if room > 8 else ""
+    fields = shorten(fields, min(room, LABEL_WIDTH)) if room > 8 else ""
     content = escape(name) + tag("tspan", f" {escape(fields)}", class_="wide") + escape(note)
     return _text(content + _message_tooltip(message), x, y - LABEL_OFFSET, direction, "label")
 
