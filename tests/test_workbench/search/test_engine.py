@@ -227,9 +227,17 @@ def test_the_smallest_counterexample_for_the_target_wins(
 ) -> None:
     outcomes = iter([*map(fake_counterexample, [20, 9, 15]), fake_counterexample(3, STALE)])
     monkeypatch.setattr(engine, "run_trial", lambda *_: next(outcomes, None))
-    monkeypatch.setattr(shrink, "PASSES", shrink.PASSES * 100)  # never exhausted
     example = search(Request(BROADCAST, seconds=10, target=LOST))
     assert example and len(example.trace) == 9
+
+
+def test_a_long_counterexample_that_cannot_be_shrunk_is_kept(
+    search: Search, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    outcomes = iter([fake_counterexample(50)])
+    monkeypatch.setattr(engine, "run_trial", lambda *_: next(outcomes, None))
+    example = search(Request(BROADCAST, seconds=5))
+    assert example and len(example.trace) == 50
 
 
 def test_a_different_failure_is_better_than_none(

@@ -79,7 +79,7 @@ class Engine:
     """Runs trials in parallel, in subdirectories of `folder`. A counterexample has three stages:
 
     1. It is shrunk, until a smaller one replaces it.
-    2. Once it is small enough, or if it needs confirmation, it becomes a candidate and is rerun.
+    2. Once it is small enough, fully shrunk, or due for confirmation, it is rerun as a candidate.
     3. Unless the reruns reject it, it competes to be the best counterexample, which is the result.
     """
 
@@ -142,24 +142,27 @@ class Engine:
 
     def _next_trial(self) -> tuple[Options, Candidate | None]:
         """Returns the next trial, and the candidate that it reruns, if any."""
-        if self._shrinker:
-            self._queue_reruns_if_due(self._shrinker.example)
+        if self._shrinker and self._is_due_for_reruns(self._shrinker.example):
+            self._queue_reruns(self._shrinker.example)
         if self._rerun_queue:
             candidate = self._rerun_queue.popleft()
             return self._without_shortcuts(candidate.example.options), candidate
         if self._shrinker and self._rng.random() > GENERATE_PROBABILITY:
             if trial := self._shrinker.next_trial():
                 return trial, None
+            if self._is_on_target(self._shrinker.example):
+                self._queue_reruns(self._shrinker.example)  # it will not get any smaller
             self._shrinker = None
         return self._generate(), None
 
-    def _queue_reruns_if_due(self, example: Counterexample) -> None:
+    def _is_due_for_reruns(self, example: Counterexample) -> bool:
         if self._is_unconfirmed(example):
             # Confirmation is slow, so start it without waiting for the shrinker.
-            is_due = time.monotonic() >= self._next_confirmation_at
-        else:
-            is_due = self._is_good_enough(example)
-        if is_due and example is not self._last_candidate:
+            return time.monotonic() >= self._next_confirmation_at
+        return self._is_good_enough(example)
+
+    def _queue_reruns(self, example: Counterexample) -> None:
+        if example is not self._last_candidate:
             self._last_candidate = example
             self._next_confirmation_at = time.monotonic() + CONFIRM_INTERVAL_SECONDS
             self._rerun_queue += [Candidate(example)] * RERUNS
