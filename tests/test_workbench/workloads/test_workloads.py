@@ -97,7 +97,7 @@ def test_the_broadcast_node_meets_the_gossip_glomers_goals(tmp_path: Path) -> No
 def test_a_new_workload_needs_only_one_file(tmp_path: Path) -> None:
     """The example in tests/README.md works as written."""
     text = (ROOT / "tests" / "README.md").read_text()
-    section = text.partition("\n## A new workload\n")[2].partition("\n## ")[0]
+    section = text.partition("\n## Adding a workload\n")[2].partition("\n## ")[0]
     workload, node = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
     for name in ("maelstrom", "node.py", "raft.py"):
         shutil.copy(ROOT / name, tmp_path)
