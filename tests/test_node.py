@@ -11,7 +11,6 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,10 +18,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node import Body, Message, Node, RPCError
+from support import ROOT
 from tools.world import InProcessNode, World
 from workbench.run.virtual_node import Exited
 
-ROOT = Path(__file__).resolve().parents[1]
 INIT = {"type": "init", "node_id": "n1", "node_ids": ["n1"]}
 
 

@@ -21,7 +21,8 @@ from pathlib import Path
 import pytest
 
 from raft import Map
-from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable
+from support import ROOT
+from support.terminal import ENVIRONMENT, maelstrom, runnable
 from tools.world import World
 from workbench.cli.flags import EXTENSION_FLAGS
 

@@ -14,7 +14,7 @@ import pytest
 import raft
 from node import Body, Message, encode
 from raft import Map
-from tools.cluster import READ, WRITE_OK, Cluster, write
+from tools.cluster import READ, WRITE_OK, RaftCluster, write
 from workbench.run.virtual_node import Exited
 
 
@@ -22,13 +22,13 @@ def txn(*micro_ops: list[Any]) -> Body:
     return {"type": "txn", "txn": list(micro_ops)}
 
 
-def started(size: int = 3, folder: Path | None = None, seed: int = 1) -> Cluster:
-    cluster = Cluster(size, folder, seed=seed)
+def started(size: int = 3, folder: Path | None = None, seed: int = 1) -> RaftCluster:
+    cluster = RaftCluster(size, folder, seed=seed)
     cluster.advance(1)
     return cluster
 
 
-def contents(cluster: Cluster) -> list[dict[Any, Any]]:
+def contents(cluster: RaftCluster) -> list[dict[Any, Any]]:
     return [dict(server.state_machine.map) for server in cluster.rafts.values()]
 
 
@@ -189,7 +189,7 @@ def test_values_compare_as_json_as_keys_and_in_snapshots(monkeypatch: pytest.Mon
 @pytest.mark.parametrize("lease_reads", [False, True])
 def test_safety_does_not_depend_on_clocks(lease_reads: bool) -> None:
     """The leader is cut off and its clock stops. Only --lease-reads then serves a stale read."""
-    cluster = Cluster(lease_reads=lease_reads)
+    cluster = RaftCluster(lease_reads=lease_reads)
     cluster.ask("n0", write("old"))
     cluster.cut("n0")
     suspended = cluster.nodes.pop("n0")
@@ -267,7 +267,7 @@ def test_damage_is_detected_by_a_single_node(
         folder = damaged(intact, f"n0.{suffix}", damage, rng)
         before = files_in(folder)
         try:
-            cluster = Cluster(1, folder)
+            cluster = RaftCluster(1, folder)
         except Exited as error:
             detections += 1
             assert "n0.db is damaged: " in str(error) and files_in(folder) == before
@@ -284,7 +284,7 @@ def test_damage_is_detected_in_every_table(
 ) -> None:
     monkeypatch.setattr(raft, "LOG_KEPT", 40_000)
     folder = filled(1, tmp_path)
-    cluster = Cluster(1, folder)
+    cluster = RaftCluster(1, folder)
     storage = cluster.rafts["n0"].storage
     assert storage and storage.db
     with storage.db:
@@ -300,7 +300,7 @@ def test_damage_is_detected_in_the_schema(tmp_path: Path) -> None:
     column = b"chunk (id INTEGER PRIMAR"
     path.write_bytes(path.read_bytes().replace(column + b"Y", column + b"X"))
     with pytest.raises(Exited, match="is damaged"):
-        Cluster(1, tmp_path)
+        RaftCluster(1, tmp_path)
 
 
 def test_damage_is_detected_in_files_from_another_node(tmp_path: Path) -> None:
@@ -317,7 +317,7 @@ def test_damage_is_detected_if_one_file_is_deleted(suffix: str, tmp_path: Path) 
     folder = filled(1, tmp_path)
     (folder / f"n0.{suffix}").unlink()
     with pytest.raises(Exited, match="is damaged"):
-        Cluster(1, folder)
+        RaftCluster(1, folder)
 
 
 def test_damage_is_detected_in_files_from_another_cluster(tmp_path: Path) -> None:
@@ -362,7 +362,7 @@ def test_a_node_that_lost_its_state_repairs_itself_after_damage(tmp_path: Path) 
     """Only n0 and n1 have the writes. n1 is damaged, and at first reaches only n2."""
     folder = damaged(filled(3, tmp_path), "n1.db-wal", truncate, Random(1))
     before = {name: data for name, data in files_in(folder).items() if name.startswith("n1")}
-    cluster = Cluster(3, folder)
+    cluster = RaftCluster(3, folder)
     cluster.cut("n0")
     cluster.advance(5)
     assert cluster.ask("n2", READ)["code"] == 11

@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 
 from raft import MAX_NESTING
-from tools.cluster import Cluster
+from tools.cluster import RaftCluster
 
 KEY = "a key cannot be a list, an object"
 TXN = r'expected \["r", "w" or "append", key, value\]'
@@ -79,7 +79,7 @@ NOT_REQUESTS = [
 def test_nodes_survive_ten_thousand_hostile_lines_and_explain_each_error(
     tmp_path: Path,
 ) -> None:
-    cluster, rng = Cluster(folder=tmp_path), Random(1)
+    cluster, rng = RaftCluster(folder=tmp_path), Random(1)
     cluster.until(cluster.leader)
     cluster.ask("n0", {"type": "write", "key": "one", "value": 1})
     for first in range(0, 10_000, 100):
@@ -113,7 +113,7 @@ def test_nodes_survive_ten_thousand_hostile_lines_and_explain_each_error(
 
 
 def test_a_value_nested_a_hundred_levels_deep_is_replicated_and_stored(tmp_path: Path) -> None:
-    cluster, value = Cluster(folder=tmp_path), nested(100)
+    cluster, value = RaftCluster(folder=tmp_path), nested(100)
     assert cluster.ask("n1", {"type": "write", "key": 1, "value": value}) == {"type": "write_ok"}
     cluster.advance(1)
     assert cluster.values() == [value] * 3

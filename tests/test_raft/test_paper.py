@@ -19,13 +19,13 @@ import pytest
 
 from node import Body, Message, Node
 from raft import ClusterId, Entry, Map, Raft, Server
-from tools.cluster import READ, Cluster, Single, chunks, entries, request, terms, write
+from tools.cluster import READ, RaftCluster, Single, chunks, entries, request, terms, write
 from tools.world import World
 
 
-def with_logs(term: int, *logs: list[int]) -> Cluster:
+def with_logs(term: int, *logs: list[int]) -> RaftCluster:
     """Returns a cluster in `term`, given each node's entry terms. n0 will campaign first."""
-    cluster = Cluster(len(logs))
+    cluster = RaftCluster(len(logs))
     cluster.mail.clear()
     for raft, log in zip(cluster.rafts.values(), logs, strict=True):
         raft.advance_term(term)
@@ -157,13 +157,13 @@ def test_5_2_election_timeouts_are_random() -> None:
 
 
 def test_5_2_heartbeats_prevent_elections() -> None:
-    cluster = Cluster(5)
+    cluster = RaftCluster(5)
     cluster.advance(30)
     assert {(raft.term, raft.leader) for raft in cluster.rafts.values()} == {(1, "n0")}
 
 
 def test_5_2_a_new_leader_is_elected_when_the_leader_fails() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     cluster.deliver()
     cluster.cut("n0")
     assert cluster.until(lambda: cluster.leader() in ("n1", "n2"), seconds=1)
@@ -184,7 +184,7 @@ def test_5_3_an_entry_is_committed_once_a_majority_has_it() -> None:
 
 
 def test_5_3_all_servers_apply_the_same_entries_in_the_same_order() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     for value in range(10):
         assert cluster.ask(f"n{value % 3}", write(value)) == {"type": "write_ok"}
     cluster.until(lambda: cluster.values() == [9, 9, 9])
@@ -327,7 +327,7 @@ def test_5_3_slow_replies_do_not_hold_back_new_entries() -> None:
 
 
 def test_5_3_the_leader_sends_entries_until_all_followers_have_them() -> None:
-    cluster, rng = Cluster(), random.Random(1)
+    cluster, rng = RaftCluster(), random.Random(1)
     cluster.deliver()
     cluster.lost = lambda message: rng.random() < 0.3
     for value in range(50):
@@ -375,7 +375,7 @@ def test_5_4_2_committing_an_entry_from_the_current_term_commits_earlier_ones() 
 
 
 def test_5_5_committed_writes_survive_a_restart_of_all_nodes(tmp_path: Path) -> None:
-    cluster = Cluster(folder=tmp_path)
+    cluster = RaftCluster(folder=tmp_path)
     cluster.ask("n0", write(7))
     cluster.start(*cluster.ids)
     assert cluster.values() == [None, None, None]  # the commit index is not persisted
@@ -410,7 +410,7 @@ def test_5_6_a_fast_reply_also_moves_up_the_current_deadline() -> None:
 @pytest.mark.parametrize("seed", range(10))
 def test_5_6_a_leader_is_elected_promptly_once_latency_drops(seed: int) -> None:
     """The long election timeout from the slow period must not delay the next election."""
-    cluster = Cluster(seed=seed)
+    cluster = RaftCluster(seed=seed)
     cluster.advance(2)
     for _ in range(8):  # delay messages by up to 3 s
         cluster.advance(3, delivering=False)
@@ -429,7 +429,7 @@ def short_logs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("short_logs")
 def test_7_a_follower_that_needs_compacted_entries_gets_a_snapshot() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     cluster.deliver()
     cluster.cut("n2")
     for value in range(20):
@@ -444,7 +444,7 @@ def test_7_a_follower_that_needs_compacted_entries_gets_a_snapshot() -> None:
 
 @pytest.mark.usefixtures("short_logs")
 def test_7_a_node_restarts_with_its_snapshot_and_the_entries_after_it(tmp_path: Path) -> None:
-    cluster = Cluster(1, tmp_path)
+    cluster = RaftCluster(1, tmp_path)
     for value in range(20):
         cluster.ask("n0", write(value))
     cluster.advance(1)
@@ -458,7 +458,7 @@ def test_7_a_node_restarts_with_its_snapshot_and_the_entries_after_it(tmp_path: 
 @pytest.mark.usefixtures("short_logs")
 def test_7_a_large_snapshot_is_saved_less_often_than_a_small_one(tmp_path: Path) -> None:
     def snapshots_saved(value: str) -> int:
-        cluster, indexes = Cluster(1, tmp_path / str(len(value))), set[int]()
+        cluster, indexes = RaftCluster(1, tmp_path / str(len(value))), set[int]()
         cluster.ask("n0", write(value))
         for number in range(30):
             cluster.advance(0.1)
@@ -522,7 +522,7 @@ def test_7_entries_after_a_snapshot_are_kept_if_the_log_has_its_last_entry(tmp_p
 def test_7_only_a_responsive_follower_gets_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     """Snapshots can be large, so the leader does not send one to an unreachable node."""
     monkeypatch.setattr("raft.LOG_KEPT", 0)
-    cluster, snapshots = Cluster(), list[str]()
+    cluster, snapshots = RaftCluster(), list[str]()
 
     def lost(message: Message) -> bool:
         if message["body"]["type"] == "install_snapshot":
@@ -560,14 +560,14 @@ def test_7_a_snapshot_from_a_deposed_leader_is_installed() -> None:
 
 
 def test_8_any_node_accepts_requests() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     cluster.deliver()
     assert cluster.ask("n1", write(7)) == {"type": "write_ok"}
     assert cluster.ask("n2", READ) == {"type": "read_ok", "value": 7}
 
 
 def test_8_a_lost_request_is_forwarded_to_the_next_leader() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     cluster.deliver()
     cluster.cut("n0")
     assert cluster.ask("n1", write(7)) == {"type": "write_ok"}
@@ -592,7 +592,7 @@ def test_8_an_expired_request_is_not_forwarded_to_the_next_leader() -> None:
 
 
 def test_8_an_operation_takes_effect_once() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     cluster.ask("n0", write(1))
     cas = {"type": "cas", "key": 1, "from": 1, "to": 2, "msg_id": 50}
     assert cluster.ask("n0", cas) == {"type": "cas_ok"}
@@ -603,13 +603,13 @@ def test_8_an_operation_takes_effect_once() -> None:
 
 
 def test_8_msg_ids_may_be_negative() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     assert cluster.ask("n0", {**write(7), "msg_id": -1}) == {"type": "write_ok"}
     assert cluster.values()[0] == 7
 
 
 def test_8_a_request_without_a_msg_id_has_no_effect() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     cluster.deliver()
     cluster.nodes["n0"].receive({"src": "c1", "dest": "n0", "body": write(7)})
     cluster.deliver()
@@ -617,7 +617,7 @@ def test_8_a_request_without_a_msg_id_has_no_effect() -> None:
 
 
 def test_8_a_client_cannot_send_raft_messages() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     assert cluster.ask("n0", {"type": "append_entries", "term": 9})["code"] == 10
 
 
@@ -625,7 +625,7 @@ def test_8_a_client_cannot_send_raft_messages() -> None:
     "txn", [[["w", 1, 7], ["increment", 2, 1]], [["append", 1, 7], ["w", [], 7]], [["w"]], 7]
 )
 def test_8_a_malformed_transaction_is_rejected_as_a_whole(txn: Any) -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     assert cluster.ask("n0", {"type": "txn", "txn": txn})["code"] == 12
     assert cluster.ask("n0", READ)["code"] == 20
 
@@ -640,7 +640,7 @@ def test_8_a_malformed_transaction_is_rejected_as_a_whole(txn: Any) -> None:
     ids=["field", "size", "nesting"],
 )
 def test_8_an_invalid_request_is_rejected(body: Body, text: str) -> None:
-    reply = Cluster().ask("n0", body)
+    reply = RaftCluster().ask("n0", body)
     assert reply["code"] == 12 and reply["text"].startswith(text)
 
 
@@ -772,7 +772,7 @@ def test_6_4_a_reply_to_a_message_from_an_earlier_term_grants_no_lease() -> None
 
 
 def test_6_4_an_isolated_leader_serves_no_stale_reads() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     cluster.ask("n0", write(0))
     cluster.cut("n0")
     written, writing = 0, cluster.request("n1", write(1), "c2")
@@ -802,7 +802,7 @@ def test_6_4_a_leader_does_not_vote_while_it_holds_a_lease(pre_vote: bool) -> No
 
 
 def test_6_4_reads_are_fast_even_after_a_slow_election() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     while cluster.rafts["n0"].role != "candidate":
         cluster.step()
     cluster.advance(0.9, delivering=False)
@@ -825,7 +825,7 @@ def test_6_4_a_follower_uses_the_election_timeout_of_its_current_leader() -> Non
 
 
 def test_9_6_a_node_that_cannot_win_does_not_start_a_term() -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     cluster.deliver()
     cluster.cut("n2")
     cluster.advance(10)
@@ -846,7 +846,7 @@ def test_9_6_a_pre_vote_is_not_binding() -> None:
 @pytest.mark.parametrize("links", ["01 12", "02 12", "04 14", "04 14 24 34", "03 31 12 24"])
 def test_9_6_a_majority_connected_through_one_node_elects_a_leader(links: str, seed: int) -> None:
     """In some of these topologies only the hub can win, while the others keep campaigning."""
-    cluster = Cluster(3 if links == "01 12" else 5, seed=seed)
+    cluster = RaftCluster(3 if links == "01 12" else 5, seed=seed)
     pairs = [{f"n{number}" for number in pair} for pair in links.split()]
     cluster.lost = lambda message: {message["src"], message["dest"]} not in pairs
     assert cluster.until(cluster.leader, seconds=10)
@@ -854,7 +854,7 @@ def test_9_6_a_majority_connected_through_one_node_elects_a_leader(links: str, s
 
 def test_9_6_a_node_that_cannot_win_does_not_keep_others_from_campaigning() -> None:
     """n0 can reach only n1, and keeps campaigning. The other nodes are fully connected."""
-    cluster = Cluster(5)
+    cluster = RaftCluster(5)
     cluster.cut("n0", "n2", "n3", "n4")
     cluster.advance(10)
     assert cluster.ask("n3", write(2)) == {"type": "write_ok"}
@@ -862,7 +862,7 @@ def test_9_6_a_node_that_cannot_win_does_not_keep_others_from_campaigning() -> N
 
 def test_9_6_a_node_that_cannot_hear_the_leader_does_not_depose_it() -> None:
     """n1 asks n0 for a pre-vote while n2's replies are lost and n0's lease has expired."""
-    cluster = Cluster()
+    cluster = RaftCluster()
     cluster.advance(2)
     leader = cluster.rafts["n0"]
     cluster.lost = lambda msg: (msg["src"], msg["dest"]) in {("n0", "n1"), ("n2", "n0")}

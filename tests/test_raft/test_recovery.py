@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tools.cluster import READ, WRITE_OK, Cluster, Single, entries, terms, write
+from tools.cluster import READ, WRITE_OK, RaftCluster, Single, entries, terms, write
 
 NO_CLUSTER = [0, False]
 
@@ -70,7 +70,7 @@ def test_1_votes_for_an_earlier_incarnation_are_ignored() -> None:
 
 def test_1_only_the_first_node_sends_at_startup() -> None:
     """Maelstrom starts the first node last, so only it can be sure that its peers exist."""
-    cluster = Cluster()
+    cluster = RaftCluster()
     cluster.advance(0.5, delivering=False)
     assert {message["src"] for message in cluster.mail} == {"n0"}
 
@@ -107,7 +107,7 @@ def test_2_a_peer_that_lost_its_state_is_not_blank() -> None:
 
 
 def test_2_a_new_cluster_starts_with_a_bare_majority() -> None:
-    cluster = Cluster(5)
+    cluster = RaftCluster(5)
     cluster.cut("n0")
     cluster.cut("n1")
     cluster.advance(5)
@@ -119,7 +119,7 @@ def test_2_a_new_cluster_starts_with_a_bare_majority() -> None:
 
 @pytest.mark.parametrize("successor_fails", [False, True])
 def test_2_a_first_leader_that_never_committed_has_lost_nothing(successor_fails: bool) -> None:
-    cluster = Cluster()
+    cluster = RaftCluster()
     while not cluster.leader():
         cluster.step()
     cluster.cut("n0")

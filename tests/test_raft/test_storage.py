@@ -19,7 +19,7 @@ import pytest
 import raft
 from node import Body
 from raft import Entry
-from tools.cluster import READ, Cluster, Single, chunks, request, write
+from tools.cluster import READ, RaftCluster, Single, chunks, request, write
 from workbench.run.virtual_node import Exited, Killed
 
 NODE_IDS = ["n0", "n1", "n2"]
@@ -227,7 +227,7 @@ def test_the_log_and_the_sessions_are_bounded_in_bytes(
 ) -> None:
     monkeypatch.setattr(raft, "LOG_KEPT", 20_000)
     monkeypatch.setattr(raft, "SESSION_WINDOW", 20_000)
-    cluster = Cluster(1, tmp_path)
+    cluster = RaftCluster(1, tmp_path)
     for number in range(100):
         cluster.request("n0", write(f"{number}" + 5_000 * "x"))
         cluster.request("n0", {"type": "txn", "txn": [["r", 1, None]]}, f"c{number}")

@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 from distributed import LocalCluster
 
-from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable
+from support import ROOT
+from support.terminal import ENVIRONMENT, maelstrom, runnable
 
 MAJORITY = "node_count // 2 + 1"
 

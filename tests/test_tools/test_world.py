@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from node import Message
+from support import ROOT
 from tools import world as world_module
 from tools.world import World
 from workbench.model.protocol import Aborted
 
-ROOT = Path(__file__).resolve().parents[2]
 NODES = ROOT / "tests" / "nodes"
 ECHO = """
 from node import Node

@@ -16,13 +16,13 @@ from xml.etree import ElementTree
 
 import pytest
 
-from test_workbench.support.anomalies import SKEW, WROTE_1, history, one_by_one
-from test_workbench.support.cases import BUGGY, CORRECT, PARTITIONS
-from test_workbench.support.diagnostics import examples, record_of
-from test_workbench.support.terminal import ROOT
+from support import ROOT
+from support.anomalies import SKEW, WROTE_1, history, one_by_one
+from support.cases import BUGGY, CORRECT, PARTITIONS
+from support.diagnostics import examples, record_of
 from workbench.cli.main import main
 from workbench.model import edn
-from workbench.model.verdict import Verdict, get
+from workbench.model.verdict import Verdict, get_in
 from workbench.report.diagnostics import render
 from workbench.report.drawing import file_text
 from workbench.workloads import check_history
@@ -43,8 +43,8 @@ CASES = {
 
 def verdict_line(status: int, run: Path) -> str:
     results = edn.loads((run / "results.edn").read_text())
-    parts = [f"{name} {get(results, name, 'valid?')}" for name in ("stats", "workload")]
-    anomalies = Verdict(None, get(results, "workload")).anomalies
+    parts = [f"{name} {get_in(results, name, 'valid?')}" for name in ("stats", "workload")]
+    anomalies = Verdict(None, get_in(results, "workload")).anomalies
     return f"exit status {status}; {', '.join(parts)}; anomalies {anomalies}"
 
 

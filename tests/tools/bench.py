@@ -28,9 +28,9 @@ from typing import Any, NamedTuple
 
 import raft
 from raft import Map
-from tools.cluster import Cluster, write
+from support import ROOT
+from tools.cluster import RaftCluster, write
 
-ROOT = Path(__file__).resolve().parents[2]
 WARM_UP = 0.3  # seconds from the first served operation to the start of the measurement
 CLIENT_TIMEOUT = 2.0  # seconds
 STARTUP_TIMEOUT = 30.0  # seconds to wait for the first served operation
@@ -193,7 +193,7 @@ def measure_snapshots(keys: int, folder: Path) -> None:
     """
     raft.configure_gc()
     raft.LOG_KEPT = 100_000  # so that a few hundred writes trigger a snapshot
-    cluster, durations = Cluster(3, folder), list[float]()
+    cluster, durations = RaftCluster(3, folder), list[float]()
     cluster.advance(1)
     for server in cluster.rafts.values():
         server.state_machine = Map({f"key-{number}": f"value-{number}" for number in range(keys)})

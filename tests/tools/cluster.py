@@ -1,4 +1,4 @@
-"""Raft in a `World`: a whole `Cluster`, or a `Single` node whose peers the test impersonates."""
+"""Raft in a `World`: a `RaftCluster`, or a `Single` node whose peers the test impersonates."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ class BaseCluster(World, Generic[ServerT]):
         return [other for other in self.ids if other != node_id]
 
 
-class Cluster(BaseCluster[Raft]):
+class RaftCluster(BaseCluster[Raft]):
     """Nodes n0, n1, ... running raft.py. Once messages are delivered, n0 is leader of term 1.
 
     Nodes persist their state in `folder`, if given. If `real` is given, only those nodes start.
@@ -151,7 +151,7 @@ class Cluster(BaseCluster[Raft]):
         return "\n".join(self.nodes[node_id].log_lines)
 
 
-class Single(Cluster):
+class Single(RaftCluster):
     """One real node, whose peers the test impersonates.
 
     Unless `is_blank` is set, the node skips the probes that a new cluster starts with. If it is

@@ -28,7 +28,7 @@ from typing import NamedTuple
 from workbench.cli import flags
 from workbench.cli.flags import CRASH_STATUS, Parser, count, number
 from workbench.clock import Interrupted, interruptible, seeded_rng
-from workbench.model.history import clients, outcome
+from workbench.model.history import client_events, outcome
 from workbench.model.options import Options
 from workbench.model.record import Record
 from workbench.report.console import RED, Console
@@ -110,7 +110,7 @@ def arguments(seed: int, binary: str) -> list[str]:
     return argv
 
 
-class Outcome(NamedTuple):
+class SeedResult(NamedTuple):
     """The result of running one seed."""
 
     seed: int
@@ -121,7 +121,7 @@ class Outcome(NamedTuple):
     coverage: dict[str, int] = {}  # noqa: RUF012 (never mutated); a count per key of COVERAGE
 
 
-def simulate(options: Options) -> Outcome:
+def simulate(options: Options) -> SeedResult:
     """Runs and checks one simulated test."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -131,26 +131,26 @@ def simulate(options: Options) -> Outcome:
         kind, description = (failure.kind, describe(run)) if failure else ("", "")
         logs = "".join(log.read_text(errors="replace") for log in folder.glob("node-logs/*"))
     coverage = {name: logs.count(line) for name, line in COVERAGE.items()}
-    invoked = sum(op.type == "invoke" for op in clients(run.history))
-    served = sum(outcome(op) in ("ok", "rejected") for op in clients(run.history))
-    return Outcome(options.seed, invoked, served, kind, description, coverage)
+    invoked = sum(op.type == "invoke" for op in client_events(run.history))
+    served = sum(outcome(op) in ("ok", "rejected") for op in client_events(run.history))
+    return SeedResult(options.seed, invoked, served, kind, description, coverage)
 
 
-def run_seed(binary: str, seed: int) -> Outcome:
+def run_seed(binary: str, seed: int) -> SeedResult:
     """Runs one seed. An exception in the workbench is reported as a failure of that seed."""
     try:
         return simulate(flags.parse(arguments(seed, binary)))
     except Exception:
-        return Outcome(seed, kind="workbench-bug", description=traceback.format_exc())
+        return SeedResult(seed, kind="workbench-bug", description=traceback.format_exc())
 
 
-def run_in_subprocess(binary: str, seed: int) -> Outcome:
+def run_in_subprocess(binary: str, seed: int) -> SeedResult:
     """Runs one seed in a subprocess. A run needs signals, which Dask's threads cannot handle."""
     code = (
         f"import json; from tools import soak; print(json.dumps(soak.run_seed({binary!r}, {seed})))"
     )
     done = subprocess.run([sys.executable, "-c", code], stdout=subprocess.PIPE, check=True)
-    return Outcome(*json.loads(done.stdout))
+    return SeedResult(*json.loads(done.stdout))
 
 
 def dask_executor(address: str) -> Executor:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from test_workbench.support.anomalies import (
+from support.anomalies import (
     EXAMPLES,
     LOG,
     Example,
@@ -18,8 +18,8 @@ from test_workbench.support.anomalies import (
     polled,
     sent,
 )
-from test_workbench.support.diagnostics import record_of
-from test_workbench.support.findings import codes, find
+from support.diagnostics import record_of
+from support.findings import codes, find
 from workbench.model import edn
 from workbench.model.history import HistoryError, Op
 from workbench.model.options import Settings

@@ -8,12 +8,12 @@ import random
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from test_workbench.support.findings import find, matches
+from support import ROOT
+from support.findings import find, matches
 from workbench.checkers.linearizable import (
     Assumptions,
     Register,
@@ -24,10 +24,10 @@ from workbench.checkers.linearizable import (
 from workbench.model.edn import Keyword, dumps
 from workbench.model.history import HistoryError, Op
 from workbench.model.options import CAS_MISMATCH
-from workbench.model.verdict import get
+from workbench.model.verdict import get_in
 from workbench.store.history import read_history
 
-ETCD = Path(__file__).resolve().parents[4] / "shared" / "histories"
+ETCD = ROOT.parent / "shared" / "histories"
 
 
 def history(*lines: str) -> list[Op]:
@@ -238,7 +238,7 @@ def test_error_20_after_a_write_is_invalid_unless_lenient(f: str) -> None:
 
 def test_results_have_the_final_configuration_of_each_key() -> None:
     ops = history(*WROTE_1, "1 invoke write 4", "0 invoke cas 1,3", "0 ok cas 1,3")
-    assert dumps(get(check(ops).results, "results", None, "linearizable")) == (
+    assert dumps(get_in(check(ops).results, "results", None, "linearizable")) == (
         "{:valid? true, :configs ({:model #knossos.model.CASRegister{:value 3}, "
         ":last-op {:process 0, :type :ok, :f :cas, :value [1 3], :index 4, :time 4000000}, "
         ":pending [{:process 1, :type :invoke, :f :write, :value 4, :index 2, :time 2000000}]}), "
@@ -282,7 +282,7 @@ def test_keys_are_checked_independently_and_invalid_ones_get_a_diagram() -> None
     ]
     verdict = check(ops)
     assert verdict.results[Keyword("failures")] == [1]
-    find(verdict.reasons, "non-linearizable", keys=[1], values=[3, 1], operations=[6, 4])
+    find(verdict.reasons, "non-linearizable", keys=[1], values=[3, 1], events=[6, 4])
     assert list(verdict.files) == ["independent/1/linear.svg"]
     (path,) = verdict.files["independent/1/linear.svg"].final_paths
     assert [(str(step.operation), step.after) for step in path] == [("write 1", 1), ("read 3", 1)]

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from test_workbench.support.findings import codes, find, matches
-from test_workbench.support.raft_messages import (
+from support import ROOT
+from support.findings import codes, find, matches
+from support.raft_messages import (
     APPENDS_TO_N0,
     CLIENT_READ,
     CLIENT_WRITE,
@@ -29,8 +30,8 @@ from test_workbench.support.raft_messages import (
     reply,
     vote,
 )
-from test_workbench.support.simulated import simulate
-from test_workbench.support.terminal import ROOT, runnable
+from support.simulated import simulate
+from support.terminal import runnable
 from workbench.checkers.raft import check, progress
 from workbench.checkers.raft.messages import AppendEntries, parse
 from workbench.model.finding import Code

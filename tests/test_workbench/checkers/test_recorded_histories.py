@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from test_workbench.support.diagnostics import record_of
-from test_workbench.support.findings import RENDERING_FAILED
+from support.diagnostics import record_of
+from support.findings import RENDERING_FAILED
 from workbench.model.edn import dumps
-from workbench.model.history import Op, clients, paired
+from workbench.model.history import Op, client_events, paired
 from workbench.model.options import Settings
-from workbench.model.verdict import Results, get
+from workbench.model.verdict import Results, get_in
 from workbench.report.diagnostics import rendered
 from workbench.store.history import histories
 from workbench.workloads import check_history
@@ -30,11 +30,11 @@ ANOMALY_LISTS = ("duplicated", "errors", "lost", "never-read", "stale")  # keys 
 
 
 def anomalies(results: Results) -> str:
-    named = get(results, "anomaly-types") or get(results, "error-types")
+    named = get_in(results, "anomaly-types") or get_in(results, "error-types")
     return (
         sorted_names(named)
         if named
-        else " ".join(name for name in ANOMALY_LISTS if get(results, name))
+        else " ".join(name for name in ANOMALY_LISTS if get_in(results, name))
     )
 
 
@@ -44,30 +44,30 @@ def sorted_names(values: Any) -> str:
 
 def counts(results: Results) -> str:
     """Formats the count of each kafka error type, except unseen."""
-    types = [type for type in get(results, "error-types") if type.name != "unseen"]
-    return " ".join(f"{type.name}={get(results, type, 'count')}" for type in types)
+    types = [type for type in get_in(results, "error-types") if type.name != "unseen"]
+    return " ".join(f"{type.name}={get_in(results, type, 'count')}" for type in types)
 
 
 def entry(name: str) -> Callable[[Results], str]:
     """Returns a function that formats one entry of the results: a number or a list."""
 
     def read(results: Results) -> str:
-        value = get(results, name)
+        value = get_in(results, name)
         return " ".join(map(dumps, value)) if isinstance(value, list) else dumps(value)
 
     return read
 
 
 COLUMNS: dict[str, Callable[[Results], str]] = {
-    "valid": lambda results: sorted_names([get(results, "valid?")]),
+    "valid": lambda results: sorted_names([get_in(results, "valid?")]),
     "anomalies": anomalies,
-    "not": lambda results: sorted_names(get(results, "not")),
-    "bad": lambda results: sorted_names(get(results, "bad-error-types")),
+    "not": lambda results: sorted_names(get_in(results, "not")),
+    "bad": lambda results: sorted_names(get_in(results, "bad-error-types")),
     "counts": counts,
     "acceptable": lambda results: " ".join(
-        f"{low}..{high}" for low, high in get(results, "acceptable")
+        f"{low}..{high}" for low, high in get_in(results, "acceptable")
     ),
-    "error_count": lambda results: str(len(get(results, "errors") or [])),
+    "error_count": lambda results: str(len(get_in(results, "errors") or [])),
     "attempted": entry("attempted-count"),
     "acknowledged": entry("acknowledged-count"),
     **{
@@ -98,7 +98,9 @@ def crash_is_avoided(row: dict[str, str], ops: list[Op]) -> bool:
 
     That is the case if operations were still in progress, or a kafka poll returned an empty list.
     """
-    is_truncated = len([*paired(clients(ops))]) < sum(op.type == "invoke" for op in clients(ops))
+    is_truncated = len([*paired(client_events(ops))]) < sum(
+        op.type == "invoke" for op in client_events(ops)
+    )
     return is_truncated or row["error"] == "IndexOutOfBoundsException"
 
 
@@ -107,7 +109,7 @@ def is_vacuous(workload: str, ops: list[Op]) -> bool:
 
     Without an ok operation, or an ok final read of a counter, the workbench does not accept it.
     """
-    oks = [op for op in clients(ops) if op.type == "ok"]
+    oks = [op for op in client_events(ops) if op.type == "ok"]
     return not oks or ("counter" in workload and not any(op.extra("final?") for op in oks))
 
 
@@ -121,7 +123,7 @@ def test_lin_kv_verdicts_match_knossos(lenient: bool, column: str) -> None:
             assert verdict.valid is expected, row
             assert_renders(verdict.results, ops)
             if lenient:
-                assert sorted_names(get(verdict.results, "failures")) == sorted_names(
+                assert sorted_names(get_in(verdict.results, "failures")) == sorted_names(
                     map(int, row["failures"].split())
                 )
 

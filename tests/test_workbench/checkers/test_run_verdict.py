@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from test_workbench.support.findings import codes
-from test_workbench.support.simulated import ECHO, findings, problems, simulate
+from support.findings import codes
+from support.simulated import ECHO, findings, problems, simulate
 from workbench import workloads
 from workbench.cli.check import check_path
 from workbench.model import edn

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from test_workbench.support.findings import find
-from test_workbench.support.histories import MISMATCH, events, written
+from support.findings import find
+from support.histories import MISMATCH, events, written
 from workbench.cli import check
 from workbench.model.edn import Keyword
 from workbench.store.history import to_edn

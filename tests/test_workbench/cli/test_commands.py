@@ -18,9 +18,10 @@ from typing import Any
 
 import pytest
 
-from test_workbench.support.findings import codes, find, matches, saved_findings
-from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable, started
-from workbench import explain, store
+from support import ROOT
+from support.findings import codes, find, matches, saved_findings
+from support.terminal import ENVIRONMENT, maelstrom, runnable, started
+from workbench import explain
 from workbench.checkers.overall import stats
 from workbench.cli import check, flags, report
 from workbench.cli import main as cli
@@ -31,13 +32,14 @@ from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
 from workbench.model.history import Op
 from workbench.model.record import Record
-from workbench.report import html
 from workbench.report.console import GREEN, Console, Progress
+from workbench.report.html import page
+from workbench.report.roles import State
 from workbench.report.summary import summary
 from workbench.run.runner import execute
-from workbench.store import write_run
+from workbench.store import run_files
 from workbench.store.history import read_history
-from workbench.store.roles import State
+from workbench.store.run_files import write_run
 from workbench.workloads import check_run
 
 RAFT = ["--bin", str(ROOT / "raft.py"), "--node-count", "1", "--seed", "1"]
@@ -91,7 +93,7 @@ def test_invalid_run_exits_with_1_and_prints_the_reason_once(folder: Path) -> No
     args = ["--node-count", "2", "--time-limit", "20", "--", "--unreplicated"]
     status, out, _ = maelstrom(folder, *SHORT, *args)
     assert status == 1 and out.endswith(INVALID_ENDING)
-    (reason,) = (finding for finding in saved_findings(folder) if finding.operations)
+    (reason,) = (finding for finding in saved_findings(folder) if finding.events)
     assert reason.code == "stale-read" and out.count("Stale read") == 1
     assert " :valid?" not in out and "\t:invoke\t" not in out
 
@@ -368,10 +370,10 @@ def test_a_binary_that_cannot_start_exits_with_255(folder: Path) -> None:
 
 
 def test_failure_to_link_reports_the_path_and_cleans_up(folder: Path) -> None:
-    run = store.create_folder("echo")
+    run = run_files.create_folder("echo")
     (folder / "store" / "latest").mkdir()
     with pytest.raises(OSError, match="directory") as caught:
-        store.link_latest(run)
+        run_files.link_latest(run)
     assert caught.value.filename == str(folder / "store" / "latest")
     assert {path.name for path in (folder / "store").iterdir()} == {"echo", "latest"}
 
@@ -391,20 +393,21 @@ def test_latest_works_without_symlink_support(
 
     monkeypatch.setattr(Path, "symlink_to", refuse)
     for workload in ("lin-kv", "echo"):
-        run = store.create_folder(workload)
+        run = run_files.create_folder(workload)
         write_run(Record(flags.parse(RAFT), run, [Op(0, "invoke", "echo", "x", 0, 0)]))
-        store.link_latest(run)
+        run_files.link_latest(run)
     assert not (folder / "store" / "latest").exists()
     assert (
-        store.resolve_latest(Path("store/lin-kv/latest/history.edn")).parent.parent.name == "lin-kv"
+        run_files.resolve_latest(Path("store/lin-kv/latest/history.edn")).parent.parent.name
+        == "lin-kv"
     )
-    assert report.main([]) == 0 and (run / html.FILE_NAME).exists()
+    assert report.main([]) == 0 and (run / page.FILE_NAME).exists()
     assert check.main(["store/latest"]) == 2
     assert "\tunknown\t" in capsys.readouterr().out
 
 
 def test_similar_errors_in_the_logs_are_reported_once() -> None:
-    logs = store.create_folder("echo") / "node-logs"
+    logs = run_files.create_folder("echo") / "node-logs"
     (logs / "n0.log").write_text("0.1  I am well\n0.1  no Traceback\n")
     for name in ("n1", "n2"):
         text = f"0.1  Traceback (most recent call last):\n0.1    x\n0.1  KeyError: {name[1]}\n"

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from support import ROOT
 from workbench.cli import flags
 from workbench.cli.test import nth_test
 from workbench.model.options import JEPSEN_KINDS, KILL_TARGETS, Options, to_argv
 
-ROOT = Path(__file__).resolve().parents[3]
 BIN = ("--bin", str(ROOT / "raft.py"))
 
 

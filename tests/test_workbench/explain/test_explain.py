@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from test_workbench.support.findings import codes, find, matches
-from test_workbench.support.simulated import ECHO, findings, simulate
-from test_workbench.support.terminal import ROOT
+from support import ROOT
+from support.findings import codes, find, matches
+from support.simulated import ECHO, findings, simulate
 from workbench.cli import flags
 from workbench.clock import SECOND
 from workbench.explain import explain, node_bugs, outcomes, timeouts

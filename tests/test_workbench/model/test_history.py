@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from test_workbench.support.histories import events
+from support.histories import events
 from workbench.model.edn import Keyword
 from workbench.model.history import HistoryError, by_key, operations, paired, shorten
 

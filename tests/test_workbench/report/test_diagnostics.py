@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import get_args
 
-from test_workbench.support.anomalies import history, one_by_one
-from test_workbench.support.diagnostics import example, examples, record_of
-from test_workbench.support.findings import RENDERING_FAILED
+from support.anomalies import history, one_by_one
+from support.diagnostics import example, examples, record_of
+from support.findings import RENDERING_FAILED
 from workbench.model import edn
 from workbench.model.finding import Code, Finding
 from workbench.report.diagnostics import TEMPLATES, anomalies, notes, protocol, raft, render
@@ -42,7 +42,7 @@ def test_findings_render_the_same_after_a_round_trip_through_edn() -> None:
 
 def test_clients_are_named_if_the_run_knows_them() -> None:
     ops = history(one_by_one("0 generate 7", "1 generate 7"))
-    finding = Finding("duplicate-id", values=[7], operations=[1, 3])
+    finding = Finding("duplicate-id", values=[7], events=[1, 3])
     assert re.findall(r"(c\d|process \d)'s", render(finding, record_of(ops, True))) == ["c1", "c2"]
     assert re.findall(r"(c\d|process \d)'s", render(finding, record_of(ops))) == [
         "process 0",

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from test_workbench.support.findings import RENDERING_FAILED, find
-from test_workbench.support.simulated import ECHO, findings, simulate
-from test_workbench.support.terminal import ROOT
+from support import ROOT
+from support.findings import RENDERING_FAILED, find
+from support.simulated import ECHO, findings, simulate
 from workbench.cli import report as report_command
 from workbench.clock import MILLISECOND, SECOND
 from workbench.explain import explain
@@ -22,12 +22,12 @@ from workbench.model.history import Op
 from workbench.model.journal import Envelope
 from workbench.model.record import Record
 from workbench.model.verdict import Verdict, reason, warning
-from workbench.report import html
 from workbench.report.diagnostics import render, rendered
+from workbench.report.html import page
 from workbench.report.html.diagram import message_diagram
 from workbench.report.summary import results_map
-from workbench.store import METADATA_FILE, read_run, write_results, write_run
 from workbench.store.history import to_edn
+from workbench.store.run_files import METADATA_FILE, read_run, write_results, write_run
 
 HOSTILE = "</title></style><script>alert(1)</script><img src=x onerror='alert(2)'>\"&"
 HEADINGS = [
@@ -47,7 +47,7 @@ class Page(HTMLParser):
         self.headings: list[str] = []
         self.classes: list[str] = []
         self.text = ""
-        self.feed((folder / html.FILE_NAME).read_text("utf-8"))
+        self.feed((folder / page.FILE_NAME).read_text("utf-8"))
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         self.tags.append(tag)
@@ -121,7 +121,7 @@ def test_complete_run_has_all_sections(tmp_path: Path) -> None:
     )
     add_messages(tmp_path)
     add_roles(tmp_path)
-    html.write(tmp_path)
+    page.write(tmp_path)
     report = Page(tmp_path)
     assert report.headings == HEADINGS
     assert {"valid", "shade", "fault", "leader", "ok", "lost"} <= {*report.classes}
@@ -143,7 +143,7 @@ def test_missing_or_corrupt_file_omits_only_its_sections(
     (tmp_path / name).unlink()
     if content:
         (tmp_path / name).write_text(content)
-    html.write(tmp_path)
+    page.write(tmp_path)
     report = Page(tmp_path)
     missing = [] if heading is None else [HEADINGS[heading]]
     missing += [HEADINGS[2]] if name == "history.edn" else []
@@ -155,14 +155,14 @@ def test_truncated_history_is_shown(tmp_path: Path) -> None:
     write_history(tmp_path, operations(3)[:-1])
     with (tmp_path / "history.edn").open("a") as file:
         file.write("{:type :ok, :f :broad")
-    html.write(tmp_path)
+    page.write(tmp_path)
     report = Page(tmp_path)
     assert "broadcast 2\nunknown" in report.text and "unknown" in report.classes
 
 
 def test_folder_without_a_run_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError, match="not a run's folder"):
-        html.write(tmp_path)
+        page.write(tmp_path)
     assert not [*tmp_path.iterdir()]
 
 
@@ -174,7 +174,7 @@ def test_findings_are_shown_and_their_events_marked(tmp_path: Path) -> None:
     ]
     write_history(tmp_path, events, Verdict.of(False, {}, found))
     add_messages(tmp_path)
-    html.write(tmp_path)
+    page.write(tmp_path)
     report = Page(tmp_path)
     assert all(render(finding, read_run(tmp_path)) in report.text for finding in found)
     assert "Warning: " in report.text and RENDERING_FAILED not in report.text
@@ -187,7 +187,7 @@ def test_run_without_metadata_shows_the_messages_around_the_first_finding(tmp_pa
         tmp_path, events, Verdict.of(False, {}, [reason("future-read", events[200], values=[1])])
     )
     add_messages(tmp_path, count=200)
-    html.write(tmp_path)
+    page.write(tmp_path)
     assert "Messages from 85.000 s to 144.000 s" in Page(tmp_path).headings
 
 
@@ -198,7 +198,7 @@ def test_failed_run_starts_with_the_messages_of_its_anomaly(
     program = ROOT / "tests/nodes/broadcast.py"
     record = simulate(tmp_path, program, "-w broadcast --node-count 3 --time-limit 5 -- no-gossip")
     save(record)
-    html.write(record.folder)
+    page.write(record.folder)
     report = Page(record.folder)
     assert report.headings[0] == "Messages related to the first anomaly"
     assert report.classes.count("marked") == 4  # a broadcast and a read, each with its reply
@@ -222,7 +222,7 @@ def test_stored_run_has_the_same_findings(tmp_path: Path, monkeypatch: pytest.Mo
     find(found, "misaddressed-reply", case="to-itself")
     for _ in range(2):
         assert explain(read_run(record.folder)) == found
-        html.write(record.folder)
+        page.write(record.folder)
         text = Page(record.folder).text
         assert all(render(finding, record) in text for finding in found)
         assert "n0 to n0, sent at" in text
@@ -234,10 +234,10 @@ def test_raft_finding_links_to_its_page(tmp_path: Path) -> None:
     folder.mkdir(parents=True)
     finding = Finding("vote-once", nodes=["n0", "n1", "n2"], details={"term": 1})
     write_history(folder, operations(1), Verdict.of(False, {}, [finding]))
-    assert "why/" not in html.write(folder).read_text()
+    assert "why/" not in page.write(folder).read_text()
     (tmp_path / "why").mkdir()
     (tmp_path / "why" / "vote-once.html").touch()
-    assert 'href="../../why/vote-once.html"' in html.write(folder).read_text()
+    assert 'href="../../why/vote-once.html"' in page.write(folder).read_text()
 
 
 def test_results_without_findings_show_their_invalid_parts(tmp_path: Path) -> None:
@@ -246,7 +246,7 @@ def test_results_without_findings_show_their_invalid_parts(tmp_path: Path) -> No
     (tmp_path / "results.edn").write_text(
         "{:stats {:valid? true, :count 4}, :workload {:valid? false, :lost [17]}, :valid? false}"
     )
-    html.write(tmp_path)
+    page.write(tmp_path)
     assert "workload {:lost [17]}" in Page(tmp_path).text
 
 
@@ -266,7 +266,7 @@ def test_all_text_from_the_run_is_escaped(tmp_path: Path) -> None:
         add_messages(folder, text)
         add_roles(folder, text)
         (folder / f"{name.replace('/', ' ')}.log").touch()
-        html.write(folder)
+        page.write(folder)
     report = Page(hostile)
     assert report.tags == Page(harmless).tags
     assert report.text.count("alert(1)") > 10
@@ -278,7 +278,7 @@ def test_from_and_to_select_a_time_range(
     write_history(tmp_path, operations(10), Verdict.of(True, {}))
     add_messages(tmp_path)
     assert report_command.main([str(tmp_path), "--from", "2.5", "--to", "4.5"]) == 0
-    assert capsys.readouterr().out == f"{tmp_path / html.FILE_NAME}\n"
+    assert capsys.readouterr().out == f"{tmp_path / page.FILE_NAME}\n"
     report = Page(tmp_path)
     assert report.headings[:2] == [
         "Timeline from 2.500 s to 4.500 s",
@@ -292,8 +292,8 @@ def test_report_of_a_long_run_is_small_but_shows_the_slowest_operation(tmp_path:
     events = operations(15_000, latency=MILLISECOND, step=2 * MILLISECOND)
     slow = Op(7, "invoke", "broadcast", 77_777, 0, 30_000)
     events += [slow, Op(7, "ok", "broadcast", 77_777, 90 * SECOND, 30_001)]
-    html.write(write_history(tmp_path, events))
-    assert (tmp_path / html.FILE_NAME).stat().st_size < 1_000_000
+    page.write(write_history(tmp_path, events))
+    assert (tmp_path / page.FILE_NAME).stat().st_size < 1_000_000
     assert "broadcast 77777\nok after 90,000 ms" in Page(tmp_path).text
 
 
@@ -304,7 +304,7 @@ def test_diagram_shows_log_lines_but_no_stack_traces(tmp_path: Path) -> None:
         "0.0  --- n1: start 1\n2.5  I have 7\n2.5  Envelope {7}\n2.6  goroutine 1 [running]:\n"
         "2.6  main.main()\n2.6  \t/home/main.go:5 +0x1d\n"
     )
-    html.write(tmp_path)
+    page.write(tmp_path)
     drawing = Page(tmp_path).text.partition("Messages from")[2]
     assert "term 7: leader, at last" in drawing
     assert "I have 7" in drawing

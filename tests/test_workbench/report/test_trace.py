@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from test_workbench.support.terminal import ROOT
+from support import ROOT
 from workbench.cli import flags
 from workbench.clock import MILLISECOND
 from workbench.model.edn import Keyword
@@ -24,7 +24,7 @@ from workbench.report.trace import Line, build_trace, format_message, format_tra
 # that dropped the message.
 Message = tuple[str, str, int, int, dict[str, Any], str]
 # Process, type, f, value, and time in ms.
-Event = tuple[int | str, str, str, Any, int]
+EventRow = tuple[int | str, str, str, Any, int]
 
 
 def options(command: str) -> Options:
@@ -50,14 +50,14 @@ def envelopes(*sent: Message) -> list[Envelope]:
 
 
 def failure_trace(
-    folder: Path, command: str, sent: list[Message], events: Sequence[Event], anomaly: Finding
+    folder: Path, command: str, sent: list[Message], events: Sequence[EventRow], anomaly: Finding
 ) -> list[str]:
     """Returns the trace of a run whose anomaly involves its first and its last operation."""
     history = [
         Op(process, type, f, value, ms * MILLISECOND, index)
         for index, (process, type, f, value, ms) in enumerate(events)
     ]
-    reason = replace(anomaly, operations=[0, len(events) - 1])
+    reason = replace(anomaly, events=[0, len(events) - 1])
     clients = [f"c{op.process}" if isinstance(op.process, int) else "" for op in history]
     others = {name for message in sent for name in message[:2] if name[0] == "c"}
     metadata = Metadata(checker_findings=[reason], clients=[*clients, *others])
@@ -113,7 +113,7 @@ def test_long_trace_keeps_the_messages_that_carry_the_lost_value(tmp_path: Path)
         ("c2", "n2", 400, 400, {"type": "read", "msg_id": 9}, ""),
         ("n2", "c2", 401, 401, {"type": "read_ok", "in_reply_to": 9, "value": [1, 2]}, ""),
     ]
-    events: list[Event] = [
+    events: list[EventRow] = [
         (1, "invoke", "add", 7, 150),
         (1, "ok", "add", 7, 151),
         ("nemesis", "info", "stop-partition", Keyword("network-healed"), 300),
@@ -167,7 +167,7 @@ def test_long_trace_keeps_writes_to_the_key_of_the_anomaly(tmp_path: Path) -> No
         ("c3", "n3", 97, 97, {"type": "read", "msg_id": 1001, "key": 1}, ""),
         ("n3", "c3", 97, 97, {"type": "read_ok", "in_reply_to": 1001, "value": 3}, ""),
     ]
-    events: list[Event] = [
+    events: list[EventRow] = [
         (1, "invoke", "cas", [1, [2, 3]], 41),
         (1, "ok", "cas", [1, [2, 3]], 59),
         (3, "invoke", "read", [1, None], 97),
@@ -220,7 +220,7 @@ def test_message_that_arrives_after_the_reply_is_annotated(tmp_path: Path) -> No
             (client, node, ms, ms, {"type": "read", "msg_id": ms}, ""),
             (node, client, ms, ms, {"type": "read_ok", "in_reply_to": ms, "value": []}, ""),
         ]
-    events: list[Event] = [
+    events: list[EventRow] = [
         (1, "invoke", "add", 77, 10),
         (1, "ok", "add", 77, 11),
         (2, "invoke", "read", None, 20),

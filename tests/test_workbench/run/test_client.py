@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from test_workbench.support.findings import find, matches
-from test_workbench.support.simulated import ends, findings, problems, simulate
+from support.findings import find, matches
+from support.simulated import ends, findings, problems, simulate
 from workbench.clock import SECOND
 from workbench.model.edn import Keyword
 from workbench.model.history import Op

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from test_workbench.support.findings import codes
-from test_workbench.support.simulated import ECHO, ends, findings, problems, simulate
-from test_workbench.support.terminal import ROOT
+from support import ROOT
+from support.findings import codes
+from support.simulated import ECHO, ends, findings, problems, simulate
 from workbench.clock import SECOND
 from workbench.model.edn import Keyword
 from workbench.model.history import Op

@@ -13,9 +13,10 @@ from typing import Any
 
 import pytest
 
-from test_workbench.support.findings import codes, find, matches, saved_findings
-from test_workbench.support.simulated import findings, problems, simulate
-from test_workbench.support.terminal import ROOT, runnable, started
+from support import ROOT
+from support.findings import codes, find, matches, saved_findings
+from support.simulated import findings, problems, simulate
+from support.terminal import runnable, started
 from workbench.cli.flags import parse
 from workbench.clock import SECOND
 from workbench.model.finding import Code

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from test_workbench.support.findings import matches
-from test_workbench.support.simulated import findings, simulate
-from workbench.model.verdict import get
+from support.findings import matches
+from support.simulated import findings, simulate
+from workbench.model.verdict import get_in
 from workbench.run.services import SEQ_KV_STATES, SeqKV, Service, Services
 
 MISSING = {"type": "error", "code": 20, "text": "key does not exist"}
@@ -119,5 +119,5 @@ def test_unsupported_request_gets_no_reply_and_one_finding(tmp_path: Path) -> No
     run = simulate(tmp_path, delete, "-w echo --rate 0 --time-limit 1")
     assert "error" not in {m.type for m in run.messages}
     first, *_ = findings(run)
-    assert get(run.results, "net", "servers", "send-count") == 9
+    assert get_in(run.results, "net", "servers", "send-count") == 9
     assert matches(first, "unsupported-request", receiver="seq-kv", type="delete", count=9)

@@ -16,9 +16,10 @@ from typing import Any
 
 import pytest
 
-from test_workbench.support.findings import find, matches
-from test_workbench.support.simulated import ECHO, NODE, ends, problems, simulate
-from test_workbench.support.terminal import ENVIRONMENT, ROOT, maelstrom, runnable
+from support import ROOT
+from support.findings import find, matches
+from support.simulated import ECHO, NODE, ends, problems, simulate
+from support.terminal import ENVIRONMENT, maelstrom, runnable
 from workbench import clock
 from workbench.clock import SECOND
 from workbench.model.finding import Code

@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
-from test_workbench.support.findings import find, matches, saved_findings
-from test_workbench.support.protocol import LINES, message, validate
-from test_workbench.support.terminal import ROOT, maelstrom, runnable
+from support import ROOT
+from support.findings import find, matches, saved_findings
+from support.protocol import LINES, message, validate
+from support.terminal import maelstrom, runnable
 from workbench.cli import main as cli
 from workbench.clock import SECOND
 from workbench.explain import timeouts

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from test_workbench.support.simulated import ECHO, simulate
-from test_workbench.support.terminal import ROOT
+from support import ROOT
+from support.simulated import ECHO, simulate
 from workbench.cli import flags
 from workbench.model import schedule
 from workbench.model.options import Options, to_argv
@@ -161,7 +161,7 @@ def test_only_anomalies_in_final_reads_depend_on_recovery(
 
 
 def values_of(trials: Iterable[Options]) -> list[list[Any]]:
-    return [[op.value for op in schedule.steps(trial.operations)] for trial in trials]
+    return [[op.value for op in schedule.parse(trial.schedule)] for trial in trials]
 
 
 def test_operations_are_removed_in_chunks_and_then_one_by_one() -> None:

@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from test_workbench.support.findings import find, saved_findings
-from test_workbench.support.terminal import ENVIRONMENT, ROOT, runnable
+from support import ROOT
+from support.findings import find, saved_findings
+from support.terminal import ENVIRONMENT, runnable
 
 DEADLINE_SECONDS = 120
 SEARCHING = "Searching for a"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from test_workbench.support.terminal import ROOT
+from support import ROOT
 from workbench.cli import flags
 from workbench.search import workers
 from workbench.search.workers import SharingDetector, shared_path_argument

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from test_workbench.support.histories import MISMATCH, written
+from support.histories import MISMATCH, written
 from workbench.model.edn import Keyword
 from workbench.model.history import HistoryError, Op, operations, paired
 from workbench.store.history import histories, read_history, to_edn, to_txt

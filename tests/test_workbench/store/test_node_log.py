@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from test_workbench.support.simulated import ECHO, simulate
+from support.simulated import ECHO, simulate
 from workbench.store import node_log
 
 LOGGING_NODE = 'print("early", file=sys.stderr)' + ECHO

@@ -12,14 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from test_workbench.support.cases import BUGGY, CORRECT, FIVE, PARTITIONS
-from test_workbench.support.chatter import MARKERS
-from test_workbench.support.findings import find
-from test_workbench.support.simulated import findings, problems, simulate
-from test_workbench.support.terminal import ENVIRONMENT, ROOT, runnable
+from support import ROOT
+from support.cases import BUGGY, CORRECT, FIVE, PARTITIONS
+from support.chatter import MARKERS
+from support.findings import find
+from support.simulated import findings, problems, simulate
+from support.terminal import ENVIRONMENT, runnable
 from workbench.model.journal import MAX_BODY_CHARS
 from workbench.model.record import Record
-from workbench.model.verdict import get
+from workbench.model.verdict import get_in
 from workbench.report.diagnostics import render
 from workbench.workloads import description
 
@@ -60,7 +61,7 @@ def test_harmless_messages_are_not_blamed(
     """No diagnostic mentions chatter.py's traffic, and a correct node gets at most notes."""
     args = args.replace("--node-count 5", "--node-count 3")  # chatter makes runs slow
     args = f"-w {workload} {args} {PARTITIONS} -- {ROOT}/tests/nodes/{node} {bug}"
-    run = simulate(tmp_path, ROOT / "tests/test_workbench/support/chatter.py", args)
+    run = simulate(tmp_path, ROOT / "tests/support/chatter.py", args)
     explanation = findings(run)
     texts = [render(finding, run) for finding in explanation]
     assert not [text for text in texts if any(word in text for word in MARKERS)]
@@ -89,9 +90,9 @@ def test_the_broadcast_node_meets_the_gossip_glomers_goals(tmp_path: Path) -> No
     for name in "3d", "3e":
         find(findings(run), "challenge-goals", challenge=name, case="met")
     results = run.results
-    latencies = get(results, "workload", "stable-latencies")  # in ms, by quantile
+    latencies = get_in(results, "workload", "stable-latencies")  # in ms, by quantile
     assert latencies[0.5] < 400 and latencies[1] < 600
-    assert get(results, "net", "servers", "msgs-per-op") < 20
+    assert get_in(results, "net", "servers", "msgs-per-op") < 20
 
 
 def test_a_new_workload_needs_only_one_file(tmp_path: Path) -> None:

@@ -15,13 +15,14 @@ from pathlib import Path
 from types import ModuleType
 
 import raft
+from support import ROOT
 from tools.why.narration import CAUSES, SNAPSHOT, Invariant, ScenarioStep, ServerView, join
 from tools.why.rules import GROUPS, RULES, SafetyRule
 from tools.why.scenario import Scenario
 from workbench.report.drawing import tag
-from workbench.report.html import document
+from workbench.report.html.page import document
 
-FOLDER = Path(__file__).resolve().parents[3] / "store" / "why"
+FOLDER = ROOT / "store" / "why"
 STYLE = tag("style", (Path(__file__).parent / "why.css").read_text("utf-8"))
 
 TITLE = "Why does Raft have these rules?"

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from workbench.model.history import Op, clients, paired
-from workbench.model.verdict import Verdict, get, reason
+from workbench.model.history import Op, client_events, paired
+from workbench.model.verdict import Verdict, get_in, reason
 
 
 def check(ops: Sequence[Op]) -> Verdict:
     """Checks an echo history."""
-    pairs = list(paired(clients(ops)))
+    pairs = list(paired(client_events(ops)))
     errors, findings = [], []
     for completion, invocation in pairs:
         sent, received = invocation.value, _payload(completion)
@@ -35,4 +35,4 @@ def check(ops: Sequence[Op]) -> Verdict:
 
 def _payload(op: Op) -> Any:
     """Returns the echoed payload. A handwritten history may have it in place of the whole reply."""
-    return get(op.value, "echo") if isinstance(op.value, dict) else op.value
+    return get_in(op.value, "echo") if isinstance(op.value, dict) else op.value

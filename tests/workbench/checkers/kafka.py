@@ -39,12 +39,12 @@ from itertools import chain, pairwise
 from typing import Any
 
 from workbench.checkers import clojure
-from workbench.checkers.elle import EMPTY_GRAPH, by_anomaly_type
+from workbench.checkers.elle.checker import EMPTY_GRAPH, by_anomaly_type
 from workbench.checkers.elle.graph import WR, Dependency, Graph, cycle_anomalies
 from workbench.clock import SECOND
 from workbench.model.edn import Keyword, identity, keyed
 from workbench.model.finding import Finding
-from workbench.model.history import HistoryError, Op, Pair, clients, paired, show
+from workbench.model.history import HistoryError, Op, Pair, client_events, paired, show
 from workbench.model.verdict import Verdict, reason, type_change
 
 ALLOWED_ERRORS = {"int-send-skip"}
@@ -62,7 +62,7 @@ Records = dict[Key, list[tuple[int | None, Message]]]  # (offset if known, messa
 
 def check(ops: Sequence[Op]) -> Verdict:
     """Checks a kafka history. Raises HistoryError if an operation is malformed."""
-    history = History(clients(ops))
+    history = KafkaHistory(client_events(ops))
     if garbage := _garbage_read(history):
         return Verdict.of(None, {"error": garbage}, [garbage])
     errors = by_anomaly_type(
@@ -98,7 +98,7 @@ def check(ops: Sequence[Op]) -> Verdict:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Event:
+class KafkaOp:
     """An invocation or a completion, with its micro-ops parsed."""
 
     op: Op
@@ -117,7 +117,7 @@ class Event:
         return self.polled if f == "poll" else self.sent
 
 
-Offsets = dict[int, dict[Message, Event]]  # each offset's messages, and the first witness of each
+Offsets = dict[int, dict[Message, KafkaOp]]  # each offset's messages, and the first witness of each
 
 
 class Log:
@@ -143,21 +143,21 @@ class Log:
         return self.offset_at[self.first_position[message]]
 
 
-class History:
+class KafkaHistory:
     """A kafka history, indexed by key and message."""
 
     def __init__(self, ops: list[Op]) -> None:
         self.ops = ops
         invocations = {op.index: invocation for op, invocation in paired(ops)}
         self.events = [
-            Event(op, invocations.get(op.index, op), *_parse_micro_ops(op))
+            KafkaOp(op, invocations.get(op.index, op), *_parse_micro_ops(op))
             for op in ops
             if op.f in ("send", "poll", "txn")
         ]
         self.completions = [event for event in self.events if event.op.type != "invoke"]
         self.oks = [event for event in self.completions if event.op.type == "ok"]
         self.sender = {send: event for event in self.completions for send in event.sends()}
-        self.pollers: dict[tuple[Key, Message], list[Event]] = defaultdict(list)
+        self.pollers: dict[tuple[Key, Message], list[KafkaOp]] = defaultdict(list)
         for event in self.completions:
             for key, message in event.polls():
                 self.pollers[key, message].append(event)
@@ -178,7 +178,7 @@ class History:
                         logs[key].setdefault(offset, {}).setdefault(message, event)
         return defaultdict(lambda: Log({}), {key: Log(offsets) for key, offsets in logs.items()})
 
-    def is_committed(self, event: Event) -> bool:
+    def is_committed(self, event: KafkaOp) -> bool:
         """Whether an event's sends definitely took effect."""
         if event.op.type == "info":
             return any(message in self.seen.get(key, ()) for key, message in event.sends())
@@ -221,7 +221,7 @@ def _parse_micro_ops(op: Op) -> tuple[Records, Records]:
 # Errors
 
 
-def _garbage_read(history: History) -> Finding | None:
+def _garbage_read(history: KafkaHistory) -> Finding | None:
     """Returns a finding if a poll returned a message that no client tried to send."""
     attempted = {send for event in history.events for send in event.sends()}
     unsent = [poll for poll in history.pollers if poll not in attempted]
@@ -239,7 +239,7 @@ def _garbage_read(history: History) -> Finding | None:
     )
 
 
-def _offset_errors(history: History) -> Iterator[Finding]:
+def _offset_errors(history: KafkaHistory) -> Iterator[Finding]:
     """Yields offsets with several messages, and messages at several offsets."""
     for key, log in history.logs.items():
         offsets_of: dict[Message, list[int]] = defaultdict(list)
@@ -257,7 +257,7 @@ def _offset_errors(history: History) -> Iterator[Finding]:
                 yield reason("duplicate", *ops, keys=[key], values=[message], offsets=offsets)
 
 
-def _aborted_reads(history: History) -> Iterator[Finding]:
+def _aborted_reads(history: KafkaHistory) -> Iterator[Finding]:
     failures = [event for event in history.completions if event.op.type == "fail"]
     aborted = {send for event in failures for send in event.sends()}
     for event in history.oks:
@@ -269,7 +269,7 @@ def _aborted_reads(history: History) -> Iterator[Finding]:
                 )
 
 
-def _precommitted_reads(history: History) -> Iterator[Finding]:
+def _precommitted_reads(history: KafkaHistory) -> Iterator[Finding]:
     for event in history.events:
         polls = set(event.polls())
         if own := [send for send in event.sends() if send in polls]:
@@ -277,7 +277,7 @@ def _precommitted_reads(history: History) -> Iterator[Finding]:
             yield reason("precommitted-read", event.op, keys=[key], values=[message])
 
 
-def _lost_writes(history: History) -> Iterator[Finding]:
+def _lost_writes(history: KafkaHistory) -> Iterator[Finding]:
     for key, seen in history.seen.items():
         log, last_polled = history.logs[key], history.last_polled_position(key)
         for message, position in log.last_position.items():
@@ -288,7 +288,7 @@ def _lost_writes(history: History) -> Iterator[Finding]:
                 yield reason("lost-write", sender.op, keys=[key], values=[message], offsets=offsets)
 
 
-def _unseen(history: History) -> Iterator[Finding]:
+def _unseen(history: KafkaHistory) -> Iterator[Finding]:
     """Yields a finding for each key with acknowledged sends that no ok poll returned."""
     unseen: dict[Key, set[Message]] = defaultdict(set)
     for event in history.oks:
@@ -316,7 +316,7 @@ def _unseen(history: History) -> Iterator[Finding]:
         yield finding
 
 
-def _order_errors(history: History, f: str) -> Iterator[Finding]:
+def _order_errors(history: KafkaHistory, f: str) -> Iterator[Finding]:
     """Yields skips and steps back among a process's polls or sends, as selected by `f`."""
     for events, key, before, after in _consecutive_messages(history, f):
         log, is_internal = history.logs[key], len(events) == 1
@@ -339,8 +339,8 @@ def _order_errors(history: History, f: str) -> Iterator[Finding]:
 
 
 def _consecutive_messages(
-    history: History, f: str
-) -> Iterator[tuple[list[Event], Key, Message, Message]]:
+    history: KafkaHistory, f: str
+) -> Iterator[tuple[list[KafkaOp], Key, Message, Message]]:
     """Yields (events, key, before, after) for messages that a process polled or sent in a row.
 
     The two messages belong to one event, or to two consecutive events.
@@ -355,13 +355,13 @@ def _consecutive_messages(
             yield [previous, event], key, earlier[-1][1], later[0][1]
 
 
-def _consecutive_events(history: History, f: str) -> Iterator[tuple[Event, Event, Key]]:
+def _consecutive_events(history: KafkaHistory, f: str) -> Iterator[tuple[KafkaOp, KafkaOp, Key]]:
     """Yields (previous, event, key) for a process's successive polls of a key, or sends to it.
 
     An assign or subscribe resets the process's position in every key that it does not name.
     """
     by_index = {event.op.index: event for event in history.completions}
-    latest_by_process: dict[int | str, dict[Key, Event]] = defaultdict(dict)
+    latest_by_process: dict[int | str, dict[Key, KafkaOp]] = defaultdict(dict)
     for op in history.ops:
         latest = latest_by_process[op.process]
         if op.f in ("assign", "subscribe") and op.type in ("ok", "info"):
@@ -377,7 +377,7 @@ def _consecutive_events(history: History, f: str) -> Iterator[tuple[Event, Event
                 latest[key] = event
 
 
-def _cycles(history: History) -> Iterator[Finding]:
+def _cycles(history: KafkaHistory) -> Iterator[Finding]:
     """Yields cycles of wr edges, from a send to the polls of its message, and real-time edges."""
     graph = Graph((Pair(event.op, event.invocation) for event in history.completions), [WR])
     for (key, message), pollers in history.pollers.items():

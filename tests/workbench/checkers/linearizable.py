@@ -50,7 +50,7 @@ from workbench.model.history import (
     show,
 )
 from workbench.model.options import CAS_MISMATCH, CAS_NO_EFFECT, DEFAULT_BUDGET
-from workbench.model.verdict import UNKNOWN, Results, Verdict, merge, reason
+from workbench.model.verdict import UNKNOWN, Results, Verdict, combine_validity, reason
 
 DEPTH_FIRST_BUDGET = 50_000  # configurations, in addition to two per operation
 MASK_BITS_PER_BUDGET_UNIT = 1024  # the budget bounds memory, so long masks cost extra
@@ -129,8 +129,8 @@ def check(
         "results": {key: _knossos_results(analysis) for key, analysis in analyses.items()},
         "failures": [key for key, analysis in analyses.items() if analysis.valid is False],
     }
-    findings.sort(key=lambda finding: not finding.operations)  # invalid keys before unknown ones
-    valid = merge(analysis.valid for analysis in analyses.values())
+    findings.sort(key=lambda finding: not finding.events)  # invalid keys before unknown ones
+    valid = combine_validity(analysis.valid for analysis in analyses.values())
     return Verdict.of(valid, entries, findings, files)
 
 
@@ -278,16 +278,16 @@ def _end(op: Operation) -> float:
 
 
 @dataclass(slots=True, eq=False)
-class Path:
+class Linearization:
     """A partial linearization, as a linked list that starts at its end."""
 
-    previous: Path | None
+    previous: Linearization | None
     transitions: list[Transition]  # one write, or any number of observations
     state: State  # after these transitions
 
-    def links(self) -> Iterator[Path]:
+    def links(self) -> Iterator[Linearization]:
         """Yields this path and its prefixes, longest first."""
-        link: Path | None = self
+        link: Linearization | None = self
         while link:
             yield link
             link = link.previous
@@ -304,7 +304,7 @@ class Path:
 # (level, mask, used, path). The first `level` operations of `Register.known` are linearized, and so
 # is operation `level + i` if bit i of `mask` is set. This keeps the mask about as short as the
 # number of processes. `used` has a bit for each linearized operation of `Register.pending`.
-Configuration = tuple[int, int, int, Path]
+Configuration = tuple[int, int, int, Linearization]
 
 
 def _candidates(known: list[Transition], limit: int) -> list[list[int]]:
@@ -339,8 +339,8 @@ def _search(
     cost = 0
     visited: dict[tuple[int, int, State], list[int]] = {}  # `used` masks, by level, mask and state
     queue: list[tuple[int, int, Configuration]] = []  # ordered by priority, then newest first
-    reached: dict[int, dict[State, Path]] = {}  # an example path, by level and state
-    successors: Iterable[Configuration] = [(0, 0, 0, Path(None, [], register.initial))]
+    reached: dict[int, dict[State, Linearization]] = {}  # an example path, by level and state
+    successors: Iterable[Configuration] = [(0, 0, 0, Linearization(None, [], register.initial))]
     while True:
         for successor in successors:
             configuration = level, mask, used, path = _observe(register, candidates, successor)
@@ -381,7 +381,12 @@ def _observe(
                 mask |= bit
                 observed.append(transition)
         if not mask & 1:
-            return level, mask, used, Path(path, observed, path.state) if observed else path
+            return (
+                level,
+                mask,
+                used,
+                Linearization(path, observed, path.state) if observed else path,
+            )
         while mask & 1:
             mask >>= 1
             level += 1
@@ -404,18 +409,18 @@ def _successors(
             continue
         tried.add((transition.precondition, state))
         if state != path.state and transition.allows(path.state):
-            yield level, mask, used | bit, Path(path, [transition], state)
+            yield level, mask, used | bit, Linearization(path, [transition], state)
     for index in reversed(candidates):
         transition, bit = register.known[index], 1 << (index - level)
         state = transition.next_state
         if state is not None and not mask & bit and transition.allows(path.state):
-            yield level, mask | bit, used, Path(path, [transition], state)
+            yield level, mask | bit, used, Linearization(path, [transition], state)
 
 
 # Explaining an invalid history
 
 
-def _explain(register: Register, level: int, dead_ends: Iterable[Path]) -> Analysis:
+def _explain(register: Register, level: int, dead_ends: Iterable[Linearization]) -> Analysis:
     """Builds the analysis of a history in which no path gets past the operation at `level`."""
     failed = register.known[level]
     op = failed.operation
@@ -433,7 +438,9 @@ def _explain(register: Register, level: int, dead_ends: Iterable[Path]) -> Analy
     )
 
 
-def _stale_read(register: Register, failed: Transition, paths: Sequence[Path]) -> Finding | None:
+def _stale_read(
+    register: Register, failed: Transition, paths: Sequence[Linearization]
+) -> Finding | None:
     """Returns a finding if `failed` is a read whose value had definitely been overwritten.
 
     The register must have held the value at some point. Every possible source of the value must
@@ -456,13 +463,13 @@ def _stale_read(register: Register, failed: Transition, paths: Sequence[Path]) -
             return Finding(
                 "stale-read",
                 values=[read.value, register.value(path.state)],
-                operations=[read.start_index, write.start_index],
+                events=[read.start_index, write.start_index],
                 details={"case": "absent"} if read.type == "fail" else {},
             )
     return None
 
 
-def _non_linearizable(register: Register, level: int, paths: Sequence[Path]) -> Finding:
+def _non_linearizable(register: Register, level: int, paths: Sequence[Linearization]) -> Finding:
     """Returns a finding that lists the values the register could have held instead.
 
     Each of its "states" is [value, index of the write, index of a witness of the write]. To keep
@@ -484,7 +491,7 @@ def _non_linearizable(register: Register, level: int, paths: Sequence[Path]) -> 
     return Finding(
         "non-linearizable",
         values=[*arguments, *(value for value, *_ in states)],
-        operations=[op.start_index, *involved],
+        events=[op.start_index, *involved],
         details={
             "case": "mismatch" if failed.negated else "absent" if op.type == "fail" else op.f,
             "states": states,
@@ -494,7 +501,7 @@ def _non_linearizable(register: Register, level: int, paths: Sequence[Path]) -> 
     )
 
 
-def _witness(path: Path, op: Operation) -> Operation | None:
+def _witness(path: Linearization, op: Operation) -> Operation | None:
     """Returns an operation that observed the path's last write and completed before `op` began.
 
     Returns None if the write itself had completed by then, and so needs no witness.
@@ -525,7 +532,7 @@ def _failed_source(register: Register, op: Operation) -> Operation | None:
     return None
 
 
-def _final_steps(register: Register, path: Path, failed: Operation) -> list[Step]:
+def _final_steps(register: Register, path: Linearization, failed: Operation) -> list[Step]:
     """Returns the last steps of a path, followed by the impossible step."""
     backwards = (
         Step(each.operation, register.value(link.previous.state), register.value(link.state))
@@ -548,7 +555,7 @@ def _knossos_results(analysis: Analysis) -> Results:
     return keyed({"linearizable": linearizable, "timeline": timeline, "valid?": valid})
 
 
-def _knossos_config(register: Register, path: Path, end_index: float) -> Results:
+def _knossos_config(register: Register, path: Linearization, end_index: float) -> Results:
     """Describes the end of a path, with the pending operations invoked before `end_index`."""
     linearized = {each.operation.start_index: each.operation for each in path.backwards()}
     last_ok = next((op for op in linearized.values() if op.type == "ok"), None)

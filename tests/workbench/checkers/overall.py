@@ -21,10 +21,10 @@ from workbench.checkers import raft
 from workbench.clock import Interrupted, interruptible
 from workbench.model.edn import Keyword, keyed
 from workbench.model.finding import Code, Finding
-from workbench.model.history import HistoryError, Op, clients, paired, show
+from workbench.model.history import HistoryError, Op, client_events, paired, show
 from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Record
-from workbench.model.verdict import UNKNOWN, VALID, Results, Verdict, merge, reason
+from workbench.model.verdict import UNKNOWN, VALID, Results, Verdict, combine_validity, reason
 
 # Anomalies that prove nothing unless the run got as far as its final reads.
 NEEDS_FINAL_READS: set[Code] = {
@@ -55,10 +55,10 @@ def history_verdict(workload: Checker, ops: Sequence[Op], stopped_early: bool = 
     A run that `stopped_early` has no final reads, so missing data is not an anomaly. A history
     without ok operations is unknown, whereas Maelstrom's checkers consider it valid.
     """
-    names = dict.fromkeys(op.f for op in clients(ops))
+    names = dict.fromkeys(op.f for op in client_events(ops))
     if unsupported := ", ".join(f for f in names if not workload.supports(f)):
         raise HistoryError(f"the workload {workload.name} has no operation {unsupported}")
-    completions = [completion for completion, _ in paired(clients(ops))]
+    completions = [completion for completion, _ in paired(client_events(ops))]
     verdict = workload.check(ops)
     if stopped_early and workload.final_operation and verdict.valid is False:
         findings = [each for each in verdict.findings if each.code not in NEEDS_FINAL_READS]
@@ -75,13 +75,13 @@ def history_verdict(workload: Checker, ops: Sequence[Op], stopped_early: bool = 
     return verdict
 
 
-def run_verdict(record: Record, workload: Checker) -> Verdict:
+def record_verdict(record: Record, workload: Checker) -> Verdict:
     """Checks a finished run, and stores the results and findings in `record`.
 
     With --strict, a violated Raft invariant or a checker's warning makes the run invalid. If the
     run or its analysis was interrupted, the verdict is at best unknown.
     """
-    events, options, metadata = clients(record.history), record.options, record.metadata
+    events, options, metadata = client_events(record.history), record.options, record.metadata
     if options.strict and not metadata.violation:
         metadata.violation = _raft_violation(record, workload)
     stopped_early = bool(metadata.early_end)  # an interrupted analysis changes this metadata
@@ -102,11 +102,11 @@ def run_verdict(record: Record, workload: Checker) -> Verdict:
         Keyword("net"): _net(record),
         WORKLOAD: verdict.results,
     }
-    if options.is_trial:
+    if options.may_reject_everything:
         _tolerate_rejections(parts, events)
     if metadata.interruption:
         _mark_interrupted(parts, metadata.interruption, stopped_early)
-    valid = merge(part[VALID] for part in parts.values())
+    valid = combine_validity(part[VALID] for part in parts.values())
     parts[VALID] = UNKNOWN if valid is None else valid
     record.results, metadata.checker_findings = parts, verdict.findings
     return Verdict(valid, parts, verdict.findings, verdict.files)

@@ -33,8 +33,17 @@ from workbench.checkers import clojure
 from workbench.clock import MILLISECOND
 from workbench.model.edn import Keyword, identity, keyed
 from workbench.model.finding import Finding
-from workbench.model.history import HistoryError, Op, Pair, by_key, clients, paired, show, to_map
-from workbench.model.verdict import Results, Verdict, merge, reason, type_change, warning
+from workbench.model.history import (
+    HistoryError,
+    Op,
+    Pair,
+    by_key,
+    client_events,
+    paired,
+    show,
+    to_map,
+)
+from workbench.model.verdict import Results, Verdict, combine_validity, reason, type_change, warning
 
 ADD_OPERATIONS = ("add", "broadcast")
 QUANTILES = (0, 0.5, 0.95, 0.99, 1)
@@ -77,14 +86,16 @@ def check(ops: Sequence[Op]) -> Verdict:
     """
     read_arguments = (op.value for op in ops if (op.type, op.f) == ("invoke", "read"))
     if not any(isinstance(value, list) and value[1:] == [None] for value in read_arguments):
-        return _check_set(clients(ops))
+        return _check_set(client_events(ops))
     verdicts = {key: _check_set(events) for key, events in by_key(ops).items()}
     findings, lost = [], []
     for key, verdict in verdicts.items():
         findings += [replace(finding, keys=[key]) for finding in verdict.findings]
         lost += [[key, element] for element in verdict.results[Keyword("lost")]]
     entries = {"results": {key: verdict.results for key, verdict in verdicts.items()}, "lost": lost}
-    return Verdict.of(merge(verdict.valid for verdict in verdicts.values()), entries, findings)
+    return Verdict.of(
+        combine_validity(verdict.valid for verdict in verdicts.values()), entries, findings
+    )
 
 
 def _check_set(ops: Sequence[Op]) -> Verdict:

@@ -9,13 +9,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from workbench import store
 from workbench.checkers.elle.consistency_models import model_name
 from workbench.cli.flags import LENIENT_HELP, Parser, comma_list, consistency_models, count
 from workbench.model import edn
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
-from workbench.model.history import HistoryError, Op, clients, operations
+from workbench.model.history import HistoryError, Op, client_events, operations
 from workbench.model.options import (
     CAS_MISMATCH,
     CAS_NO_EFFECT,
@@ -30,13 +29,14 @@ from workbench.model.verdict import (
     VERDICT_WORDS,
     Results,
     Verdict,
-    get,
+    combine_validity,
+    get_in,
     invalid_parts,
-    merge,
     reason,
 )
 from workbench.report.console import Console
 from workbench.report.diagnostics import render
+from workbench.store import run_files
 from workbench.store.history import Recording, histories
 from workbench.workloads import WORKLOADS, check_history, matching_workloads
 
@@ -91,7 +91,7 @@ class CheckOptions:
     def settings(self, recording: Recording) -> Settings:
         """Returns the checker's settings, falling back on the command that produced the run."""
         folder = recording.path.parent
-        recorded = store.recorded_option(folder, "--consistency-models")
+        recorded = run_files.recorded_option(folder, "--consistency-models")
         models = consistency_models(recorded) if recorded else Settings.consistency_models
         # The clients in Jepsen's old etcd tests, whose logs are undated, fail a cas only on a
         # mismatch. Elsewhere a failed cas just had no effect (knossos.history/complete).
@@ -99,7 +99,7 @@ class CheckOptions:
         return Settings(
             consistency_models=self.consistency_models or models,
             budget=self.budget,
-            lenient=self.lenient or "--lenient" in store.recorded_command(folder).split(),
+            lenient=self.lenient or "--lenient" in run_files.recorded_command(folder).split(),
             initial_value=self.initial,
             failed_cas=self.failed_cas or failed_cas,
         )
@@ -117,7 +117,7 @@ class CheckResult:
     def to_text(self, path: Path) -> str:
         """Formats the result as a tab-separated line, followed by indented details."""
         if self.verdict.valid:
-            size = len(operations(clients(self.history)))
+            size = len(operations(client_events(self.history)))
             headline = "1 operation" if size == 1 else f"{size:,} operations"
         else:
             headline = "\n".join(self._render(self.verdict.reasons))
@@ -161,13 +161,13 @@ def main(argv: list[str]) -> int:
     verdicts = []
     for path in args.paths:
         console.working(f"checking {path}")
-        for result in check_path(store.resolve_latest(path), options):
+        for result in check_path(run_files.resolve_latest(path), options):
             verdicts.append(result.verdict.valid)
             console.print(result.to_json(path) if args.json else result.to_text(path))
             console.flush()
     console.working("")
     console.close()
-    return EXIT_STATUS[merge(verdicts)]
+    return EXIT_STATUS[combine_validity(verdicts)]
 
 
 def check_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[CheckResult]:
@@ -182,11 +182,11 @@ def check_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[C
         yield CheckResult(None, _uncheckable(str(error)))
         return
     folder = path if path.is_dir() else path.parent
-    recorded = store.recorded_workload(folder, WORKLOADS)
+    recorded = run_files.recorded_workload(folder, WORKLOADS)
     workload = (recorded or options.workload) if path.is_dir() else (options.workload or recorded)
     results = _read_results(folder)
-    interruption = get(results, "cut-short")
-    stopped_early = bool(interruption) and not get(interruption, "history-complete?")
+    interruption = get_in(results, "cut-short")
+    stopped_early = bool(interruption) and not get_in(interruption, "history-complete?")
     for recording in recordings:
         try:
             result = _check(recording, workload, options.settings(recording), stopped_early)
@@ -204,7 +204,9 @@ def _check(
     workload = workload or _infer_workload(ops)
     if workload not in WORKLOADS:
         raise HistoryError(f"unsupported workload {workload}")
-    operations(clients(ops))  # raises HistoryError unless invocations and completions match up
+    operations(
+        client_events(ops)
+    )  # raises HistoryError unless invocations and completions match up
     verdict = check_history(workload, ops, settings, stopped_early)
     if verdict.valid and recording.is_truncated:
         verdict = _uncheckable("its last event is truncated")
@@ -217,7 +219,7 @@ def _infer_workload(ops: list[Op]) -> str:
     if DEFAULT_WORKLOAD in names:
         return DEFAULT_WORKLOAD
     if not names:
-        kinds = ", ".join(dict.fromkeys(op.f for op in clients(ops)))
+        kinds = ", ".join(dict.fromkeys(op.f for op in client_events(ops)))
         raise HistoryError(f"no workload matches its operations: {kinds}")
     if len(names) > 1:
         raise HistoryError(f"its workload is ambiguous; pass -w {' or '.join(names)}")
@@ -230,7 +232,7 @@ def _uncheckable(error: str) -> Verdict:
 
 def _read_results(folder: Path) -> Results | None:
     try:
-        return store.read_results(folder)
+        return run_files.read_results(folder)
     except (OSError, ValueError):
         return None
 
@@ -246,7 +248,7 @@ def _with_run_results(result: CheckResult, results: Results | None) -> CheckResu
         for key, part in results.items()
         if isinstance(part, dict) and key != Keyword("workload")
     }
-    valid = merge(part.get(VALID, True) for part in parts.values())
+    valid = combine_validity(part.get(VALID, True) for part in parts.values())
     if valid:
         return result
     findings = [*result.verdict.findings, *invalid_parts(parts)]

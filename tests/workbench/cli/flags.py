@@ -114,7 +114,7 @@ def consistency_models(text: str) -> tuple[str, ...]:
 def _schedule(text: str) -> str:
     """Validates a schedule, and returns it unchanged."""
     try:
-        schedule.steps(text)
+        schedule.parse(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from error
     return text
@@ -352,6 +352,7 @@ FLAGS = {  # by section of --help
             "'[0.1 0 :write [0 3]] [0.2 1 :read [0 nil]]'",
             is_extension=True,
             type=_schedule,
+            dest="schedule",
             metavar="'[SECONDS CLIENT :f VALUE] ...'",
         ),
         Flag(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from workbench import store
 from workbench.cli.flags import Parser, non_negative
-from workbench.report import html
+from workbench.report.html import page
+from workbench.store import run_files
 
 
 def main(argv: list[str]) -> int:
@@ -26,5 +26,5 @@ def main(argv: list[str]) -> int:
     if args.end is not None and args.end <= (args.start or 0):
         parser.error("--to must be later than --from")
     for folder in args.folders:
-        print(html.write(store.resolve_latest(Path(folder)), args.start, args.end))
+        print(page.write(run_files.resolve_latest(Path(folder)), args.start, args.end))
     return 0

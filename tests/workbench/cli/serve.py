@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any, BinaryIO
 from urllib.parse import quote
 
-from workbench import store
 from workbench.cli.flags import Parser
-from workbench.report import html
+from workbench.report.html import page
+from workbench.store import run_files
 
 MAX_RUNS_LISTED = 500  # older runs can still be reached through their workload's folder
 # The last match in results.edn is the overall verdict. Parsing a large file would take a second.
@@ -49,15 +49,16 @@ def index_page(folder: Path) -> str:
     rows = []
     for run in runs(folder)[:MAX_RUNS_LISTED]:
         word, url = verdict(run), quote(f"/{run.relative_to(folder)}/", errors="surrogatepass")
-        name = escape(f"{run.parent.name} {store.start_time(run.name)}")
+        name = escape(f"{run.parent.name} {run_files.start_time(run.name)}")
+        command = escape(run_files.recorded_command(run))
         rows.append(
-            f'<tr class="{word}"><td><b>{word}</b><td><a href="{url}{html.FILE_NAME}">{name}</a>'
-            f'<td><a href="{url}">files</a><td><code>{escape(store.recorded_command(run))}</code>'
+            f'<tr class="{word}"><td><b>{word}</b><td><a href="{url}{page.FILE_NAME}">{name}</a>'
+            f'<td><a href="{url}">files</a><td><code>{command}</code>'
         )
     if not rows:
-        return html.document("Runs", "<h1>Runs</h1><p>No runs yet. See ./maelstrom test --help")
+        return page.document("Runs", "<h1>Runs</h1><p>No runs yet. See ./maelstrom test --help")
     table = f'<div class="scroll"><table class="runs">{"".join(rows)}</table></div>'
-    return html.document("Runs", f"<h1>Runs</h1>{table}")
+    return page.document("Runs", f"<h1>Runs</h1>{table}")
 
 
 class Handler(SimpleHTTPRequestHandler):
@@ -69,7 +70,7 @@ class Handler(SimpleHTTPRequestHandler):
     )
 
     def translate_path(self, path: str) -> str:
-        return str(store.resolve_latest(Path(super().translate_path(path))))
+        return str(run_files.resolve_latest(Path(super().translate_path(path))))
 
     def send_head(self) -> Any:
         """Rejects requests for other hosts and for paths outside the store."""
@@ -84,9 +85,9 @@ class Handler(SimpleHTTPRequestHandler):
             return self.send_error(HTTPStatus.NOT_FOUND)
         if path == Path(self.directory):
             return self._send(index_page(path))
-        if path.name == html.FILE_NAME and not path.exists():
+        if path.name == page.FILE_NAME and not path.exists():
             with suppress(OSError):  # not a run's folder; falls through to a 404
-                html.write(path.parent)
+                page.write(path.parent)
         return super().send_head()
 
     def _send(self, text: str) -> BinaryIO:

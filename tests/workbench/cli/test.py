@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from workbench import store
 from workbench.cli import flags
 from workbench.explain import explain
 from workbench.model import edn
@@ -16,14 +15,15 @@ from workbench.model.history import shorten
 from workbench.model.options import Options
 from workbench.model.record import Record
 from workbench.model.verdict import VERDICT_WORDS
-from workbench.report import html
 from workbench.report.console import GREEN, RED, YELLOW, Console, Progress
 from workbench.report.diagnostics import headline, render
 from workbench.report.drawing import file_text
+from workbench.report.html import page
 from workbench.report.summary import conclusion, results_map, safety_warnings
 from workbench.run.runner import run_test
 from workbench.search import Search
 from workbench.search.trial import Counterexample
+from workbench.store import run_files
 
 # Maelstrom's exit status and last line for each verdict, and the colour that we print it in.
 LAST_LINES = {
@@ -54,7 +54,7 @@ def nth_test(options: Options, index: int) -> Options:
 
 def _run(options: Options) -> int:
     console = Console(is_quiet=options.quiet)
-    record = Record(options, store.create_folder(options.workload))
+    record = Record(options, run_files.create_folder(options.workload))
     nodes = "1 node" if options.node_count == 1 else f"{options.node_count} nodes"
     console.info("workbench", f"{options.bin} with {nodes}, --seed {options.seed}")
     for note in options.notes:
@@ -66,7 +66,7 @@ def _run(options: Options) -> int:
             record, Progress(record, console), None if options.simulate else search.beside
         )
     except (AttributeError, TypeError, ValueError):
-        if options.operations:
+        if options.schedule:
             flags.usage_error(f"--operations has a value that is invalid for {options.workload}")
         raise
     # Save before explaining, so that a crash there cannot lose the history.
@@ -82,16 +82,16 @@ def _run(options: Options) -> int:
         Console().print(_one_line_verdict(record, findings, counterexample))
     if disk_error:
         raise disk_error
-    store.write_results(record, results_map(record, findings))
-    store.write(record.folder / store.LOG_FILE, "".join(console.log))
+    run_files.write_results(record, results_map(record, findings))
+    run_files.write(record.folder / run_files.LOG_FILE, "".join(console.log))
     if _has_report(record):
-        html.write_record(record, findings)
+        page.write_record(record, findings)
     console.close()
     return status
 
 
 def _has_report(record: Record) -> bool:
-    return bool(record.history or not record.valid) and store.wants_report()
+    return bool(record.history or not record.valid) and run_files.wants_report()
 
 
 def _print_verdict(
@@ -142,12 +142,12 @@ def _save(record: Record, files: Mapping[str, Any]) -> OSError | None:
     Returns an error such as a full disk instead of raising it, so that the verdict is still shown.
     """
     try:
-        store.write_run(record)
-        store.write_results(record, results_map(record))
+        run_files.write_run(record)
+        run_files.write_results(record, results_map(record))
         for name, data in files.items():
-            store.write(record.folder / name, file_text(data, record))
+            run_files.write(record.folder / name, file_text(data, record))
         if not record.options.trial:
-            store.link_latest(record.folder)
+            run_files.link_latest(record.folder)
     except OSError as error:
         return error
     return None

@@ -11,13 +11,14 @@ from pathlib import Path
 from workbench.checkers import raft
 from workbench.clock import SECOND
 from workbench.explain.timeouts import about_messages
-from workbench.model.finding import Finding, Severity, merged
+from workbench.model import tracebacks
+from workbench.model.finding import Finding, Severity, merge_findings
 from workbench.model.history import shorten
 from workbench.model.journal import mask_numbers
 from workbench.model.protocol import SERVICE_TYPES, Body
 from workbench.model.record import Call, Record
-from workbench.model.verdict import get
-from workbench.store import node_log, tracebacks
+from workbench.model.verdict import get_in
+from workbench.store import node_log
 from workbench.workloads import workload_of
 
 MAX_LOGGED_ERRORS = 3
@@ -65,7 +66,7 @@ def errors_in_logs(folder: Path, abort: Finding | None = None) -> Iterator[Findi
         lines = (
             text for _, text in node_log.read(log) if not text.startswith(node_log.MARK_PREFIX)
         )
-        for failure in tracebacks.failures(lines):
+        for failure in tracebacks.logged_errors(lines):
             key = mask_numbers(failure.error), failure.place
             _, counts = groups.setdefault(key, (failure.error, Counter()))
             counts[log.stem] += 1
@@ -77,7 +78,7 @@ def errors_in_logs(folder: Path, abort: Finding | None = None) -> Iterator[Findi
 
 def unsupported_service_requests(record: Record) -> list[Finding]:
     """Reports requests whose type the receiving service does not support."""
-    return merged(
+    return merge_findings(
         _unsupported_request(Call(request), "cause", "service").with_details(
             supported=list(SERVICE_TYPES[request.dest])
         )
@@ -88,7 +89,7 @@ def unsupported_service_requests(record: Record) -> list[Finding]:
 
 def unsupported_peer_requests(record: Record) -> list[Finding]:
     """Reports requests between nodes that were rejected with error 10, not-supported."""
-    return merged(
+    return merge_findings(
         _unsupported_request(call, "note", "node")
         for call in record.calls.values()
         if record.is_node(call.request.src)
@@ -124,7 +125,7 @@ def cas_type_mismatches(record: Record) -> list[Finding]:
                 findings.append(
                     finding.with_details(service=request.dest, expected=expected, actual=actual)
                 )
-    return merged(findings)
+    return merge_findings(findings)
 
 
 def isolated_nodes(record: Record) -> Iterator[Finding]:
@@ -147,8 +148,8 @@ def isolated_nodes(record: Record) -> Iterator[Finding]:
 
 def message_storm(record: Record) -> Iterator[Finding]:
     """Reports nodes that repeat one message endlessly, or send so much that requests time out."""
-    operations = get(record.results, "stats", "count") or 0
-    per_op = get(record.results, "net", "servers", "msgs-per-op") or 0
+    operations = get_in(record.results, "stats", "count") or 0
+    per_op = get_in(record.results, "net", "servers", "msgs-per-op") or 0
     if per_op <= STORM_PER_OPERATION:
         return
     gap_start, _ = record.gap

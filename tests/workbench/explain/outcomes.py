@@ -10,11 +10,11 @@ from typing import Any
 from workbench.clock import SECOND
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
-from workbench.model.history import Op, clients
+from workbench.model.history import Op, client_events
 from workbench.model.journal import show_json
 from workbench.model.protocol import ERRORS, INDETERMINATE_PREFIX, MALFORMED, NET_TIMEOUT
 from workbench.model.record import Record
-from workbench.model.verdict import Results, get, invalid_parts
+from workbench.model.verdict import Results, get_in, invalid_parts
 from workbench.workloads import client_timeout, expected_reply, workload_of
 
 TIMEOUT_ERRORS = (NET_TIMEOUT, f"{INDETERMINATE_PREFIX}Client read timeout")
@@ -43,10 +43,10 @@ def verdict_reasons(record: Record) -> Iterator[Finding]:
     findings = [finding for finding in metadata.checker_findings if finding != metadata.violation]
     if metadata.violation or metadata.abort:
         # The early stop already explains complaints about an incomplete history.
-        findings = [finding for finding in findings if finding.operations]
-    if get(record.results, "stats", "valid?") is False:  # `never_ok` reports this
+        findings = [finding for finding in findings if finding.events]
+    if get_in(record.results, "stats", "valid?") is False:  # `never_ok` reports this
         findings = [finding for finding in findings if finding.code != "no-ok-operations"]
-    findings.sort(key=lambda finding: (finding.severity != "reason", not finding.operations))
+    findings.sort(key=lambda finding: (finding.severity != "reason", not finding.events))
     yield from findings[:MAX_REASONS]
     if len(findings) > MAX_REASONS:
         yield Finding("more-findings", "note")
@@ -54,8 +54,8 @@ def verdict_reasons(record: Record) -> Iterator[Finding]:
 
 def from_results(results: Results) -> list[Finding]:
     """Returns the findings saved in results.edn or, for Maelstrom's results, the invalid parts."""
-    forms = get(results, "findings") or ()
-    findings = [Finding.from_edn(form) for form in forms if get(form, "code")]
+    forms = get_in(results, "findings") or ()
+    findings = [Finding.from_edn(form) for form in forms if get_in(form, "code")]
     return findings or list(invalid_parts(results))
 
 
@@ -64,10 +64,12 @@ def from_results(results: Results) -> list[Finding]:
 
 def never_ok(record: Record) -> Iterator[Finding]:
     """Reports each kind of operation that never succeeded, and a missed --availability."""
-    is_exempt_trial = record.options.is_trial and get(record.results, "stats", "valid?") is True
+    is_exempt_trial = (
+        record.options.may_reject_everything and get_in(record.results, "stats", "valid?") is True
+    )
     if record.metadata.early_end or is_exempt_trial:
         return
-    events = clients(record.history)
+    events = client_events(record.history)
     kinds = {op.f for op in events}
     ok_kinds = {op.f for op in events if op.type == "ok"}
     if not ok_kinds and len(kinds) != 1:
@@ -75,8 +77,8 @@ def never_ok(record: Record) -> Iterator[Finding]:
         return
     for kind in sorted(kinds - ok_kinds - workload_of(record.options).may_all_fail):
         yield _never_ok_finding(record, [op for op in events if op.f == kind], kind)
-    if ok_kinds and record.results and get(record.results, "availability", "valid?") is not True:
-        fraction = get(record.results, "availability", "ok-fraction") or 0
+    if ok_kinds and record.results and get_in(record.results, "availability", "valid?") is not True:
+        fraction = get_in(record.results, "availability", "ok-fraction") or 0
         details = {"ok_fraction": fraction, **_failure_details(record, events)}
         yield Finding("low-availability", details=details)
 
@@ -92,7 +94,7 @@ def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Findin
         "expected": request and expected_reply(request.content, record.options.workload),
         **_failure_details(record, events),
     }
-    return Finding("never-ok", operations=[op.index for op in events[:2]], details=details)
+    return Finding("never-ok", events=[op.index for op in events[:2]], details=details)
 
 
 def never_ok_so_far(record: Record) -> list[Finding]:
@@ -101,7 +103,7 @@ def never_ok_so_far(record: Record) -> list[Finding]:
     During the warm-up or under faults a correct node may fail requests, so only malformed replies
     count then.
     """
-    events = clients(record.history)
+    events = client_events(record.history)
     ok_kinds = {op.f for op in events if op.type == "ok"} | workload_of(record.options).may_all_fail
     failures = [op for op in events if _is_failure(op) and op.f not in ok_kinds]
     if record.options.nemesis or record.history[-1].time < record.metadata.start + WARM_UP:
@@ -112,11 +114,11 @@ def never_ok_so_far(record: Record) -> list[Finding]:
 
 def many_failures(record: Record) -> Iterator[Finding]:
     """Reports a high rate of timeouts and errors, even though the checkers tolerate it."""
-    if record.metadata.early_end or record.options.is_trial:
+    if record.metadata.early_end or record.options.may_reject_everything:
         return
-    if not all(get(record.results, part, "valid?") for part in ("stats", "availability")):
+    if not all(get_in(record.results, part, "valid?") for part in ("stats", "availability")):
         return  # `never_ok` reports this
-    completions = [op for op in clients(record.history) if op.type != "invoke"]
+    completions = [op for op in client_events(record.history) if op.type != "invoke"]
     failures = [op for op in completions if _is_failure(op)]
     if len(failures) > MAX_FAILURE_FRACTION * len(completions):
         details = {"failures": len(failures), "total": len(completions)}
@@ -160,11 +162,11 @@ def _failure_details(record: Record, events: Sequence[Op]) -> dict[str, Any]:
 def challenge_goals(record: Record) -> Iterator[Finding]:
     """Reports whether a valid broadcast run meets the goals of Fly.io's challenges."""
     options = record.options
-    latencies = get(record.results, "workload", "stable-latencies")
+    latencies = get_in(record.results, "workload", "stable-latencies")
     is_challenge = (options.workload, options.node_count, options.latency) == ("broadcast", 25, 100)
     if not (is_challenge and latencies and record.valid):
         return
-    per_op = get(record.results, "net", "servers", "msgs-per-op")
+    per_op = get_in(record.results, "net", "servers", "msgs-per-op")
     measured = {"per_op": per_op, "median": latencies[0.5], "maximum": latencies[1]}
     for challenge, limits in CHALLENGE_GOALS.items():
         misses = {
@@ -183,11 +185,11 @@ def missed_rate(record: Record) -> Iterator[Finding]:
         return
     if not (options.rate or record.history):
         yield Finding("zero-rate", "note")
-    events = clients(record.history)
+    events = client_events(record.history)
     invocations = sum(op.type == "invoke" for op in events)
     # The last operation may be due so close to the time limit that it never starts.
     minimum = MIN_RATE_FRACTION * options.rate * options.time_limit - 1
-    if invocations < minimum and not options.operations:
+    if invocations < minimum and not options.schedule:
         timeouts = sum(op.error in TIMEOUT_ERRORS for op in events)
         reached = invocations / options.time_limit
         details = {"rate": options.rate, "reached": reached, "timeouts": timeouts or None}

@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any
 
 from workbench.clock import MILLISECOND
-from workbench.model.finding import Code, Finding, merged
-from workbench.model.history import clients, node_faults
+from workbench.model.finding import Code, Finding, merge_findings
+from workbench.model.history import client_events, node_faults
 from workbench.model.journal import Envelope, show_json
 from workbench.model.protocol import spelling
 from workbench.model.record import Call, Record, RequestTimeout
@@ -51,7 +51,7 @@ def unanswered_requests(record: Record) -> list[Finding]:
             if finding := check(record, timeout, request):
                 findings.append(finding)
                 break
-    return merged(findings)
+    return merge_findings(findings)
 
 
 def _critical_timeouts(record: Record) -> Iterator[tuple[RequestTimeout, Envelope]]:
@@ -64,7 +64,7 @@ def _critical_timeouts(record: Record) -> Iterator[tuple[RequestTimeout, Envelop
     if record.metadata.early_end:
         yield from timeouts.values()
         return
-    events = clients(record.history)
+    events = client_events(record.history)
     ok_kinds = {op.f for op in events if op.type == "ok"}
     for op in events:
         if op.type in ("fail", "info") and (op.f not in ok_kinds or op.extra("final?")):

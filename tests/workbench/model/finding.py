@@ -141,7 +141,7 @@ class Finding:
     nodes: list[str] = field(default_factory=list)
     keys: list[Any] = field(default_factory=list)
     values: list[Any] = field(default_factory=list)
-    operations: list[int] = field(default_factory=list)  # indices of events in the history
+    events: list[int] = field(default_factory=list)  # indices in the history
     messages: list[int] = field(default_factory=list)  # ids in the journal
     time: int | None = None  # ns
     count: int = 1  # number of occurrences; the other fields describe the first
@@ -168,7 +168,7 @@ class Finding:
         return cls(**fields, details=details)
 
 
-def merged(findings: Iterable[Finding]) -> list[Finding]:
+def merge_findings(findings: Iterable[Finding]) -> list[Finding]:
     """Merges findings with the same code, severity, case and type into the first, adding counts."""
     by_kind: dict[tuple[Any, ...], Finding] = {}
     for finding in findings:

@@ -170,7 +170,7 @@ def _operation(invocation: Op, completion: Op) -> Operation:
     )
 
 
-def clients(ops: Iterable[Op]) -> list[Op]:
+def client_events(ops: Iterable[Op]) -> list[Op]:
     """Returns the client events, leaving out the nemesis."""
     return [op for op in ops if isinstance(op.process, int)]
 
@@ -181,7 +181,7 @@ def by_key(ops: Iterable[Op]) -> dict[Any, list[Op]]:
     A history without keys describes a single register and is returned under the key None. Raises
     HistoryError if some reads have a key (`[key nil]`) but another invocation does not.
     """
-    events = clients(ops)
+    events = client_events(ops)
     keyless = next((op for op in events if op.type == "invoke" and not has_key(op)), None)
     if keyless:
         if not any((op.type, op.f) == ("invoke", "read") and has_key(op) for op in events):

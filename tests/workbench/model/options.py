@@ -18,6 +18,7 @@ KILL_TARGETS = ("one", "minority", "majority", "all")
 KILLING_FAULTS = {"kill", "corrupt"}
 DATA_DIR_VARIABLE = "MAELSTROM_DATA_DIR"
 MAX_PRINTED_OPS = 20  # a run with more operations prints them only with --verbose
+FLAG_NAMES = {"workload": "-w", "schedule": "--operations"}  # other flags are named after fields
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,7 +51,7 @@ class Options(Settings):
     time_limit: float = 60
     rate: float = 5
     seed: int
-    operations: str = ""  # a schedule that replaces generated operations
+    schedule: str = ""  # --operations; replaces the generated operations
     simulate: bool = False
     constants: tuple[tuple[str, float], ...] = ()  # module constants to override in a simulation
 
@@ -94,15 +95,15 @@ class Options(Settings):
         return self.data_dirs or not KILLING_FAULTS.isdisjoint(self.nemesis)
 
     @property
-    def is_trial(self) -> bool:
-        """Whether this is a short, scripted test, in which correct nodes may reject everything."""
-        return self.trial or bool(self.operations)
+    def may_reject_everything(self) -> bool:
+        """Whether the test is so short that correct nodes may reject all of its operations."""
+        return self.trial or bool(self.schedule)
 
     @property
     def shows_operations(self) -> bool:
         """Whether each operation is printed as it happens."""
         has_few_operations = self.rate * self.time_limit <= MAX_PRINTED_OPS
-        return self.verbose or (has_few_operations and not self.is_trial)
+        return self.verbose or (has_few_operations and not (self.trial or self.schedule))
 
     def node_of(self, process: int) -> str:
         """Returns the node to which a client process sends its requests."""
@@ -130,7 +131,7 @@ def to_argv(options: Options) -> list[str]:
     for name, value in values.items():
         if name in omitted or value == DEFAULTS.get(name):
             continue
-        argv.append("-w" if name == "workload" else f"--{name.replace('_', '-')}")
+        argv.append(FLAG_NAMES.get(name, f"--{name.replace('_', '-')}"))
         if isinstance(value, list | tuple):
             value = (" , " if name == "consistency_models" else ",").join(value)
         if value is not True:

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any, Generic, TypeVar
 
 from workbench.model.finding import Finding, Severity
-from workbench.model.history import Op, Pair, clients, paired, shorten
+from workbench.model.history import Op, Pair, client_events, paired, shorten
 from workbench.model.journal import Envelope, Journal
 from workbench.model.options import Options
 from workbench.model.protocol import SERVICE_TYPES
 from workbench.model.schedule import ScheduledOp
-from workbench.model.verdict import Results, get
+from workbench.model.verdict import Results, get_in
 
 Value = TypeVar("Value")
 
@@ -115,7 +115,7 @@ class Record:
     @property
     def valid(self) -> bool | None:
         """The verdict; None if it is unknown, or if there is none yet."""
-        valid = get(self.results, "valid?")
+        valid = get_in(self.results, "valid?")
         return valid if isinstance(valid, bool) else None
 
     def cause_or(self, severity: Severity) -> Severity:
@@ -207,7 +207,7 @@ class Record:
     @CachedQuery
     def operations(self) -> dict[int, Pair]:
         """The completed operations, each under the indices of both its events."""
-        pairs = [*paired(clients(self.history))]
+        pairs = [*paired(client_events(self.history))]
         return {op.index: pair for pair in pairs for op in pair}
 
     def last_call_of(self, end: Op) -> Call | None:

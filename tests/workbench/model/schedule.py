@@ -26,7 +26,7 @@ class ScheduledOp(NamedTuple):
     value: Any = None
 
 
-def text(steps: Iterable[ScheduledOp]) -> str:
+def dumps(steps: Iterable[ScheduledOp]) -> str:
     """Formats a schedule as EDN."""
     return " ".join(
         edn.dumps([round(step.time, TIME_DECIMALS), step.client, Keyword(step.f), step.value])
@@ -34,7 +34,7 @@ def text(steps: Iterable[ScheduledOp]) -> str:
     )
 
 
-def steps(text: str) -> list[ScheduledOp]:
+def parse(text: str) -> list[ScheduledOp]:
     """Parses a schedule. Raises ValueError if it is malformed."""
     operations = []
     for _, form in edn.read_forms(text):

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from workbench.model.edn import Keyword, Symbol, keyed
-from workbench.model.finding import Code, Finding, merged
+from workbench.model.finding import Code, Finding, merge_findings
 from workbench.model.history import Op, shorten, show
 
 Results = dict[Keyword, Any]
@@ -50,7 +50,7 @@ class Verdict:
     ) -> Verdict:
         """Builds a verdict whose results hold `entries` and one example of each kind of finding."""
         results = keyed({"valid?": UNKNOWN if valid is None else valid, **entries})
-        verdict = cls(valid, results, merged(findings), files or {})
+        verdict = cls(valid, results, merge_findings(findings), files or {})
         examples = {"why": verdict.reasons, "warnings": verdict.warnings}
         results |= keyed({name: group for name, group in examples.items() if group})
         return verdict
@@ -71,9 +71,9 @@ class Verdict:
         the non-empty entries in ANOMALY_BY_ENTRY.
         """
         for key in ("anomaly-types", "bad-error-types"):
-            if types := get(self.results, key):
+            if types := get_in(self.results, key):
                 return sorted(type.name for type in types)
-        return [name for entry, name in ANOMALY_BY_ENTRY.items() if get(self.results, entry)]
+        return [name for entry, name in ANOMALY_BY_ENTRY.items() if get_in(self.results, entry)]
 
 
 def reason(
@@ -94,7 +94,7 @@ def warning(code: Code, *events: Op, **fields: Any) -> Finding:
     return replace(reason(code, *events, **fields), severity="warning")
 
 
-def merge(verdicts: Iterable[Any]) -> bool | None:
+def combine_validity(verdicts: Iterable[Any]) -> bool | None:
     """Combines verdicts: False if any is False, True if all are True, otherwise None (unknown)."""
     values = set(verdicts)
     if False in values:
@@ -102,7 +102,7 @@ def merge(verdicts: Iterable[Any]) -> bool | None:
     return True if values <= {True} else None
 
 
-def get(results: Any, *names: Any) -> Any:
+def get_in(results: Any, *names: Any) -> Any:
     """Looks up a path in nested maps, like Clojure's `get-in`. Strings are treated as keywords."""
     for name in names:
         if not isinstance(results, dict):
@@ -116,7 +116,7 @@ def invalid_parts(results: Results, path: str = "") -> Iterator[Finding]:
 
     This explains the real Maelstrom's results, which only have entries such as `:lost [17]`.
     """
-    verdict = get(results, "valid?")
+    verdict = get_in(results, "valid?")
     if verdict is True:
         return
     inner = [

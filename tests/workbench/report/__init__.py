@@ -6,6 +6,7 @@ diagnostics  the wording of each finding
 witness      the operations and messages that prove a failure
 selection    the other messages that help to explain it
 trace        those messages as text
+roles        each node's Raft role over time, from its log
 drawing      SVG drawings of anomalies
 html         report.html
 """

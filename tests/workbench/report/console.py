@@ -16,9 +16,9 @@ from workbench.model.history import Op, outcome, paired, shorten
 from workbench.model.journal import show_json
 from workbench.model.protocol import Aborted, Message
 from workbench.model.record import Record
+from workbench.report.roles import State, leader, parse_state
 from workbench.run import Observer
 from workbench.store.history import to_txt
-from workbench.store.roles import State, leader, parse_state
 
 LATENCY_WINDOW = 20  # the progress line shows the median latency of the last 20 operations
 GREEN, RED, YELLOW = "\x1b[32m", "\x1b[31m", "\x1b[33m"

@@ -137,7 +137,7 @@ def _draw_cycle(finding: Finding, record: Record) -> str:
     """Draws the transactions of a cycle from top to bottom, with an edge back to the first."""
     drawing, fields = Drawing(), Fields(finding, record)
     top = y = drawing.text(MARGIN, MARGIN, headline(finding, record)) + LINE_HEIGHT
-    steps = zip(finding.operations, fields.ops, edge_lines(fields), strict=True)
+    steps = zip(finding.events, fields.ops, edge_lines(fields), strict=True)
     for number, (index, event, edge) in enumerate(steps, 1):
         op = record.events[index]
         label = f"T{number}: {show(op.value)} ({event.client} {event.at})"

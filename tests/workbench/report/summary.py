@@ -7,16 +7,16 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from workbench import store
 from workbench.clock import milliseconds
 from workbench.explain.node_bugs import isolated_nodes
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
-from workbench.model.history import OUTCOMES, Op, Operation, clients, operations, outcome
+from workbench.model.history import OUTCOMES, Op, Operation, client_events, operations, outcome
 from workbench.model.record import Record
-from workbench.model.verdict import Results, get
+from workbench.model.verdict import Results, get_in
 from workbench.report import witness
 from workbench.report.diagnostics import render, rendered
+from workbench.store import run_files
 from workbench.workloads import workload_of
 
 LATENCY_QUANTILES = {"median": 0.5, "p95": 0.95, "max": 1}
@@ -33,16 +33,16 @@ def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
         yield f"{text}\n" if finding.severity == "cause" else text
     if record.valid and any(finding.severity == "warning" for finding in findings):
         yield "Warnings do not affect the verdict unless you pass --strict."
-    if drawings := store.drawings(record.folder):
+    if drawings := run_files.drawings(record.folder):
         more = f" and {len(drawings) - 1:,} more" if len(drawings) > 1 else ""
         yield f"Diagram: {record.folder.relative_to(Path.cwd()) / drawings[0]}{more}"
 
 
 def summary(history: Sequence[Op], results: Results) -> list[str]:
     """Returns the table of operations and the lines below it, or [] if none completed."""
-    if not get(results, "stats", "count"):
+    if not get_in(results, "stats", "count"):
         return []
-    ops = operations(clients(history))
+    ops = operations(client_events(history))
     rows = table(ops)
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [
@@ -50,7 +50,7 @@ def summary(history: Sequence[Op], results: Results) -> list[str]:
         for name, *cells in rows
     ]
     lines.append(f"{served_fraction(ops):.1%} of operations were served. {table_legend(ops)}")
-    if messages_per_op := get(results, "net", "servers", "msgs-per-op"):
+    if messages_per_op := get_in(results, "net", "servers", "msgs-per-op"):
         lines.append(f"Servers exchanged {messages_per_op:,.2f} messages per operation.")
         if latencies := stable_latencies(results):
             values = ", ".join(f"{name} {latency:,} ms" for name, latency in latencies.items())
@@ -102,10 +102,10 @@ def stable_latencies(results: Results) -> dict[str, float]:
 
     Returns {} if the workload does not measure this, or if lost elements make it misleading.
     """
-    if get(results, "workload", "lost"):
+    if get_in(results, "workload", "lost"):
         return {}
-    latencies = get(results, "workload", "stable-latencies")
-    values = {"median": get(latencies, 0.5), "maximum": get(latencies, 1)}
+    latencies = get_in(results, "workload", "stable-latencies")
+    values = {"median": get_in(latencies, 0.5), "maximum": get_in(latencies, 1)}
     return {name: value for name, value in values.items() if isinstance(value, int | float)}
 
 

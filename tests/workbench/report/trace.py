@@ -20,7 +20,7 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 from workbench.clock import seconds
-from workbench.model.history import MAX_EXCERPT_CHARS, clients, node_faults, shorten
+from workbench.model.history import MAX_EXCERPT_CHARS, client_events, node_faults, shorten
 from workbench.model.journal import Envelope, Journal
 from workbench.model.record import Record
 from workbench.report import witness
@@ -75,7 +75,7 @@ def failed_operation_trace(record: Record) -> list[Line]:
     into MAX_LINES, or else the one with the fewest messages.
     """
     exempt_kinds = workload_of(record.options).may_all_fail
-    events = [op for op in clients(record.history) if op.f not in exempt_kinds]
+    events = [op for op in client_events(record.history) if op.f not in exempt_kinds]
     ok_kinds = {op.f for op in events if op.type == "ok"}
     failed = [op for op in events if op.type in ("fail", "info")]
     times = [message.sent_at for message in record.messages]

@@ -18,14 +18,14 @@ def first_reason(record: Record) -> Finding | None:
     reasons = [
         finding for finding in record.metadata.checker_findings if finding.severity == "reason"
     ]
-    first = min(reasons, key=lambda reason: not reason.operations, default=None)
+    first = min(reasons, key=lambda reason: not reason.events, default=None)
     return record.metadata.early_end or first
 
 
 def indices(record: Record) -> Sequence[int]:
     """Returns the indices of the history events that the first reason cites."""
     reason = first_reason(record)
-    return reason.operations if reason else ()
+    return reason.events if reason else ()
 
 
 def operations(record: Record) -> list[Pair]:

@@ -24,7 +24,7 @@ from workbench.model.protocol import (
 from workbench.run.network import Network
 
 
-class Client:
+class NetworkClient:
     """Sends one request at a time to its node, and waits for the reply.
 
     `on_timeout(client)` is called when a request has had no reply for `timeout` seconds.
@@ -35,7 +35,7 @@ class Client:
         node_id: str,
         network: Network,
         timeout: float,
-        on_timeout: Callable[[Client], object],
+        on_timeout: Callable[[NetworkClient], object],
     ) -> None:
         self.client_id = network.add_client(self._receive)
         self.node_id, self.timeout = node_id, timeout
@@ -92,7 +92,7 @@ class Client:
             future.set_result(None)
 
 
-class InitClient(Client):
+class InitClient(NetworkClient):
     """A client for the init request. It disconnects on the reply, so a second one is detected."""
 
     def _receive(self, message: Message) -> None:

@@ -13,7 +13,7 @@ from workbench.model.options import DATA_DIR_VARIABLE
 from workbench.model.protocol import Malformed, NoReply, Refused
 from workbench.model.record import Pipes, Record
 from workbench.run import Observer
-from workbench.run.client import Client, InitClient
+from workbench.run.client import InitClient, NetworkClient
 from workbench.run.network import Network
 from workbench.run.process import Process
 from workbench.run.simulation import SimulatedNode
@@ -38,7 +38,7 @@ class Cluster:
         validator: Validator,
         tasks: Tasks,
         observer: Observer,
-        on_timeout: Callable[[Client], object],
+        on_timeout: Callable[[NetworkClient], object],
     ) -> None:
         self.node_ids, self.network = record.options.node_ids, network
         self.starting: set[str] = set()  # nodes that have not replied to init yet

@@ -16,12 +16,12 @@ from contextlib import suppress
 from typing import IO
 
 from workbench.clock import SECOND, now
+from workbench.model import tracebacks
 from workbench.model.history import MAX_EXCERPT_CHARS, shorten
 from workbench.model.protocol import Aborted, Message
 from workbench.model.record import Pipes
 from workbench.run.guard import guard
 from workbench.run.validation import excerpt
-from workbench.store import tracebacks
 from workbench.store.node_log import NodeLog
 
 STDIN_STALL_SECONDS = 0.5  # a node that leaves input unread for this long counts as stalled
@@ -274,7 +274,7 @@ def _start_failure(program: str, error: OSError) -> Aborted:
 def exit_failure(node_id: str, status: int, stderr: Sequence[str], program: str) -> Aborted:
     """Returns the error for a process that has exited. A `status` of -N stands for signal N."""
     lines = [shorten(line) for line in stderr[-MAX_STDERR_LINES:]]
-    failures = list(tracebacks.failures(stderr))
+    failures = list(tracebacks.logged_errors(stderr))
     error, location = failures[-1] if failures else ("", "")
     signals = {-number.value: number.name for number in signal.Signals}
     return Aborted(

@@ -24,7 +24,7 @@ from workbench.model.record import Record, RequestTimeout
 from workbench.model.schedule import ScheduledOp
 from workbench.model.verdict import Verdict
 from workbench.run import Observer
-from workbench.run.client import Client, outcome_of
+from workbench.run.client import NetworkClient, outcome_of
 from workbench.run.cluster import Cluster
 from workbench.run.nemesis import Nemesis
 from workbench.run.network import Network
@@ -107,7 +107,7 @@ class Runner:
         self._nemesis = Nemesis(self._cluster, options, record_fault)
 
         self._workers = [Worker(n, n) for n in range(options.concurrency)]
-        self._clients: dict[int, Client] = {}  # by thread
+        self._clients: dict[int, NetworkClient] = {}  # by thread
         self._close_reasons: dict[int, str] = {}  # why a thread needs a new client
         self._busy: set[int] = set()  # threads with an operation in flight
         self._op_completed = asyncio.Event()
@@ -134,7 +134,7 @@ class Runner:
         if self._workload.final_operation:
             await self._run_final_phase()
 
-    async def _set_up(self, client: Client) -> None:
+    async def _set_up(self, client: NetworkClient) -> None:
         try:
             await self._workload.set_up(client, self._options.node_ids)
         except (NoReply, Refused, Malformed) as error:
@@ -145,7 +145,7 @@ class Runner:
         options, tasks, nemesis = self._options, self._tasks, self._nemesis
         self._start_time, self._record.metadata.start = now(), now_ns()
         deadline = self._start_time + options.time_limit
-        steps = schedule.steps(options.operations)
+        steps = schedule.parse(options.schedule)
         faults = [tasks.start(nemesis.cycle_fault(name, deadline)) for name in options.nemesis]
         tasks.start(self._observer.watch(nemesis.active))
         if self._background:
@@ -227,7 +227,7 @@ class Runner:
 
     async def _perform_scheduled(self, worker: Worker, step: ScheduledOp) -> None:
         invalid = Aborted(
-            "unknown-operation", workload=self._options.workload, operation=schedule.text([step])
+            "unknown-operation", workload=self._options.workload, operation=schedule.dumps([step])
         )
         if not self._workload.supports(step.f):
             raise invalid
@@ -278,7 +278,7 @@ class Runner:
         self._op_completed.set()
         return completion
 
-    def _client_of(self, worker: Worker) -> Client:
+    def _client_of(self, worker: Worker) -> NetworkClient:
         """Returns a worker's client, opening a new one if necessary."""
         thread = worker.thread
         if reason := self._close_reasons.pop(thread, None):
@@ -287,8 +287,10 @@ class Runner:
             self._clients[thread] = self._open_client(self._options.node_of(worker.process))
         return self._clients[thread]
 
-    def _open_client(self, node_id: str) -> Client:
-        return Client(node_id, self._network, client_timeout(self._options), self._on_timeout)
+    def _open_client(self, node_id: str) -> NetworkClient:
+        return NetworkClient(
+            node_id, self._network, client_timeout(self._options), self._on_timeout
+        )
 
     # Recording
 
@@ -314,7 +316,7 @@ class Runner:
         self._record.journal.log(event, message, now_ns())
         self._observer.on_message(event, message)
 
-    def _on_timeout(self, client: Client) -> None:
+    def _on_timeout(self, client: NetworkClient) -> None:
         """Records the state of the nodes' pipes, from which `explain` diagnoses the timeout."""
         # A restarting node has lost its requests in the kill, which needs no diagnosis.
         is_lost = client.node_id in self._cluster.starting and client.request["type"] != "init"

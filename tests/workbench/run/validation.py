@@ -5,12 +5,12 @@ import math
 from itertools import chain
 from typing import Any
 
-from workbench.model.finding import Code, Finding, Severity, merged
+from workbench.model.finding import Code, Finding, Severity, merge_findings
 from workbench.model.history import shorten
 from workbench.model.journal import show_json
 from workbench.model.protocol import Aborted, Malformed, Message, ProtocolViolation
 from workbench.model.record import Record
-from workbench.run.client import Client
+from workbench.run.client import NetworkClient
 from workbench.run.network import Network
 from workbench.workloads import expected_reply
 
@@ -55,7 +55,7 @@ class Validator:
             self._report("wrong-source", node_id, src=src, output=excerpt(line))
         return message
 
-    def report_malformed_reply(self, client: Client, problem: Malformed) -> None:
+    def report_malformed_reply(self, client: NetworkClient, problem: Malformed) -> None:
         """Reports that the client's latest reply does not match the workload's schema."""
         self._report("malformed-reply", client.node_id, **_reply_details(client, problem))
 
@@ -105,10 +105,10 @@ class Validator:
             raise ProtocolViolation(code, node_id, severity=severity, **details)
         finding = Finding(code, severity, [node_id], details=details)
         metadata = self._record.metadata
-        metadata.live_findings = merged([*metadata.live_findings, finding])
+        metadata.live_findings = merge_findings([*metadata.live_findings, finding])
 
 
-def setup_failure(client: Client, error: Exception) -> Aborted:
+def setup_failure(client: NetworkClient, error: Exception) -> Aborted:
     """Returns the error for a missing or invalid reply to init or to a workload's setup request."""
     type, expected = client.request["type"], expected_reply(client.request)
     if not client.reply:
@@ -121,7 +121,7 @@ def setup_failure(client: Client, error: Exception) -> Aborted:
     return Aborted("malformed-reply", client.node_id, **details, expected=expected)
 
 
-def _reply_details(client: Client, problem: Malformed) -> dict[str, Any]:
+def _reply_details(client: NetworkClient, problem: Malformed) -> dict[str, Any]:
     return {**problem.details, "type": client.request["type"], "output": show_json(client.reply)}
 
 

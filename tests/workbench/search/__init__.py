@@ -25,19 +25,20 @@ from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from workbench import store
 from workbench.clock import SECOND, Interrupted, interruptible, now
 from workbench.explain import outcomes
 from workbench.model.finding import Finding
 from workbench.model.options import launcher, to_argv
 from workbench.model.record import Record
-from workbench.model.verdict import get
-from workbench.report import html, trace
+from workbench.model.verdict import get_in
+from workbench.report import trace
 from workbench.report.console import Console
 from workbench.report.diagnostics import render
+from workbench.report.html import page
 from workbench.search.engine import POLL_SECONDS, RERUNS, Request, Result, serve
 from workbench.search.trial import Counterexample, Failure, failure_of, truncated
 from workbench.search.workers import Background, shared_path_argument
+from workbench.store import run_files
 
 MIN_TEST_SECONDS = 10.0  # a shorter test would be over before a concurrent search found much
 MAX_HEAD_START_SECONDS = 3.0
@@ -59,8 +60,10 @@ class Search:
         self._result = Result()
         self._was_printed = False  # whether the counterexample was printed during the test
         options = original.options
-        has_random_operations = options.rate > 0 and not options.is_trial
-        self._is_enabled = store.wants_report() and options.search != 0 and has_random_operations
+        has_random_operations = options.rate > 0 and not options.may_reject_everything
+        self._is_enabled = (
+            run_files.wants_report() and options.search != 0 and has_random_operations
+        )
         if self._is_enabled and (path := shared_path_argument(options)):
             self._disable(path)
 
@@ -110,7 +113,7 @@ class Search:
             self._console.print("\n".join(["", *original_trace, ""]))
         if example:
             with suppress(OSError):
-                html.write(record.folder / store.COUNTEREXAMPLE_FOLDER)
+                page.write(record.folder / run_files.COUNTEREXAMPLE_FOLDER)
         return example
 
     def _should_continue(self, target: Failure | None, trace_length: int) -> bool:
@@ -131,7 +134,7 @@ class Search:
         record, console = self._original, self._console
         seconds = record.options.search or _default_search_seconds(record)
         if not seconds:
-            if (get(record.results, "availability", "ok-fraction") or 0) > HEALTHY_OK_FRACTION:
+            if (get_in(record.results, "availability", "ok-fraction") or 0) > HEALTHY_OK_FRACTION:
                 console.print("A passing run can miss rare bugs. Use --search 60 to look for them.")
             return
         with suppress(Interrupted), interruptible():
@@ -167,7 +170,7 @@ class Search:
         example, folder = self._result.counterexample, self._original.folder
         if example:
             with suppress(OSError):  # a full disk must not cost the user the verdict
-                shutil.copytree(example.folder, folder / store.COUNTEREXAMPLE_FOLDER)
+                shutil.copytree(example.folder, folder / run_files.COUNTEREXAMPLE_FOLDER)
         self._stop_engine()
         if self._result.shared_resource:
             self._disable(self._result.shared_resource)
@@ -198,8 +201,8 @@ def format_counterexample(example: Counterexample, original_folder: Path) -> str
     """Returns the description and trace of a counterexample, and how to reproduce it."""
     command = shlex.join([launcher(), "test", *to_argv(example.options)])
     if len(command) >= MAX_COMMAND_LENGTH:
-        folder = original_folder.relative_to(Path.cwd()) / store.COUNTEREXAMPLE_FOLDER
-        command = f"See the command in {folder / html.FILE_NAME}."
+        folder = original_folder.relative_to(Path.cwd()) / run_files.COUNTEREXAMPLE_FOLDER
+        command = f"See the command in {folder / page.FILE_NAME}."
     if example.reproductions is None:
         hint = f"To rerun this trial:\n{command}"
     elif example.reproductions == RERUNS:

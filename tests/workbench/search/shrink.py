@@ -23,7 +23,7 @@ from workbench.workloads import WORKLOADS
 def remove_all_operations(example: Counterexample) -> Iterator[Options]:
     """Nodes can fail without any requests, for example by electing two leaders."""
     if example.ops:
-        yield replace(example.replay, operations="", rate=0)
+        yield replace(example.replay, schedule="", rate=0)
 
 
 def remove_faults(example: Counterexample) -> Iterator[Options]:
@@ -131,7 +131,7 @@ class Shrinker:
 
 
 def _with_ops(example: Counterexample, ops: Iterable[ScheduledOp]) -> Options:
-    return replace(example.replay, operations=schedule.text(ops))
+    return replace(example.replay, schedule=schedule.dumps(ops))
 
 
 def _rescheduled(example: Counterexample, skip: float = 0, speed: float = 1) -> Options:

@@ -16,19 +16,19 @@ from workbench.clock import SECOND, Stop, cpu_wait
 from workbench.explain.node_bugs import errors_in_logs
 from workbench.model import schedule
 from workbench.model.finding import Code
-from workbench.model.history import clients
+from workbench.model.history import client_events
 from workbench.model.journal import Journal
 from workbench.model.options import DEFAULTS, Options, to_argv
 from workbench.model.protocol import Message
 from workbench.model.record import Record
 from workbench.model.schedule import ScheduledOp
-from workbench.model.verdict import Verdict, get
+from workbench.model.verdict import Verdict, get_in
 from workbench.report import witness
 from workbench.report.diagnostics import render
 from workbench.report.summary import describe_failure, results_map
 from workbench.report.trace import Line, build_trace
 from workbench.run.runner import run_test
-from workbench.store import write_results, write_run
+from workbench.store.run_files import write_results, write_run
 
 # Classifying failures
 
@@ -63,9 +63,9 @@ def failure_of(record: Record) -> Failure | None:
     if abort := record.metadata.abort:
         errors = ERROR_NAME.findall(abort.details.get("error") or abort.details.get("output", ""))
         return Failure(abort.code, errors) if abort.code in NODE_ABORTS else None
-    results = get(record.results, "workload")
+    results = get_in(record.results, "workload")
     anomalies = Verdict(None, results).anomalies
-    if get(results, "valid?") is not False or anomalies == [EMPTY_GRAPH]:
+    if get_in(results, "valid?") is not False or anomalies == [EMPTY_GRAPH]:
         return None
     return Failure(INVALID, set(anomalies) - {EMPTY_GRAPH})
 
@@ -79,7 +79,7 @@ def strict_failure_of(record: Record) -> Failure | None:
         return failure
     if record.metadata.abort:
         return Failure(record.metadata.abort.code)
-    if record.valid is None and any(op.type == "ok" for op in clients(record.history)):
+    if record.valid is None and any(op.type == "ok" for op in client_events(record.history)):
         return Failure("unknown-verdict")
     return Failure("traceback") if any(errors_in_logs(record.folder)) else None
 
@@ -174,7 +174,7 @@ def _counterexample(record: Record, failure: Failure) -> Counterexample:
     replay = truncated(record)
     if ops:
         defaults = {name: DEFAULTS[name] for name in GENERATOR_OPTIONS}
-        replay = replace(replay, operations=schedule.text(ops), **defaults)
+        replay = replace(replay, schedule=schedule.dumps(ops), **defaults)
     is_permanent = record.metadata.early_end or set(failure.symptoms) - RECOVERY_ANOMALIES
     return Counterexample(
         options=record.options,
@@ -192,7 +192,7 @@ def _counterexample(record: Record, failure: Failure) -> Counterexample:
 def _witness(record: Record, ops: Sequence[ScheduledOp]) -> list[ScheduledOp]:
     """Returns those of `ops` that the checker cites. The nth op is the nth client invocation."""
     cited = {pair.invocation.index for pair in witness.operations(record)}
-    invocations = (event for event in clients(record.history) if event.type == "invoke")
+    invocations = (event for event in client_events(record.history) if event.type == "invoke")
     return [op for op, event in zip(ops, invocations, strict=False) if event.index in cited]
 
 

@@ -19,7 +19,7 @@ from workbench.model.history import (
     EVENT_TYPES,
     HistoryError,
     Op,
-    clients,
+    client_events,
     has_key,
     paired,
     shorten,
@@ -182,7 +182,7 @@ def _from_edn(text: str, allow_truncated: bool) -> list[Op]:
 
 def _normalise(ops: list[Op]) -> list[Op]:
     """Gives named clients a number, and converts times to ns if they are fractional seconds."""
-    unused_numbers = count(1 + max((int(op.process) for op in clients(ops)), default=-1))
+    unused_numbers = count(1 + max((int(op.process) for op in client_events(ops)), default=-1))
     numbers = defaultdict[int | str, int](lambda: next(unused_numbers))
     unit = SECOND if any(isinstance(op.time, float) for op in ops) else 1
     if unit == 1 and not any(isinstance(op.process, str) for op in ops):
@@ -200,7 +200,7 @@ def _move_keys_into_values(ops: list[Op]) -> list[Op]:
 
     The :key may be on the invocation, the completion, or both.
     """
-    events = [op for op in clients(ops) if op.f in KEYED_OPERATIONS]
+    events = [op for op in client_events(ops) if op.f in KEYED_OPERATIONS]
     keys = {op.index: key for op in events if (key := op.extra("key")) is not None}
     if not keys or all(has_key(op) for op in events if op.type == "invoke"):
         return ops

@@ -15,8 +15,8 @@ import re
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 
-from workbench.checkers.overall import history_verdict, run_verdict
-from workbench.model.history import Op, clients
+from workbench.checkers.overall import history_verdict, record_verdict
+from workbench.model.history import Op, client_events
 from workbench.model.options import Options, Settings
 from workbench.model.protocol import Body
 from workbench.model.record import Record
@@ -77,7 +77,7 @@ def workload_of(options: Options) -> type[Workload]:
 
 def matching_workloads(ops: Sequence[Op]) -> list[str]:
     """Returns the names of the workloads that could have produced the start of a history."""
-    sample = clients(ops[:MAX_SAMPLE_EVENTS])
+    sample = client_events(ops[:MAX_SAMPLE_EVENTS])
     return [name for name, workload in WORKLOADS.items() if all(map(workload.matches, sample))]
 
 
@@ -112,5 +112,5 @@ def check_history(
 
 
 def check_run(record: Record) -> Verdict:
-    """Checks a finished run with its workload's checker. See `run_verdict`."""
-    return run_verdict(record, workload_of(record.options)(random.Random(), record.options))
+    """Checks a finished run with its workload's checker. See `record_verdict`."""
+    return record_verdict(record, workload_of(record.options)(random.Random(), record.options))

@@ -24,12 +24,12 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
 from workbench.checkers import clojure
-from workbench.checkers.elle import Inference, check_transactions
+from workbench.checkers.elle.checker import Inference, check_transactions
 from workbench.checkers.elle.graph import RW, WR, WW
 from workbench.checkers.elle.transactions import (
-    History,
     Key,
     Txn,
+    TxnHistory,
     Value,
     Versions,
     common_anomalies,
@@ -50,7 +50,7 @@ def check(ops: Sequence[Op], models: Sequence[str]) -> Verdict:
 
 
 def _infer(ops: Sequence[Op]) -> Inference | Finding:
-    history = History(ops, "append")
+    history = TxnHistory(ops, "append")
     _verify_unique_appends(history)
     reads = _distinct_reads(history)
     orders = {key: list(dict.fromkeys(lists[-1])) for key, lists in reads.items()}
@@ -66,7 +66,7 @@ def _infer(ops: Sequence[Op]) -> Inference | Finding:
     return Inference(_versions(history, orders).graph(history, (WW, WR, RW)), anomalies)
 
 
-def _verify_unique_appends(history: History) -> None:
+def _verify_unique_appends(history: TxnHistory) -> None:
     """Raises HistoryError if clients tried to append the same element to a key twice."""
     appended: set[tuple[Key, Value]] = set()
     for txn in history.events:
@@ -81,7 +81,7 @@ def _verify_unique_appends(history: History) -> None:
             appended.add((mop.key, mop.value))
 
 
-def _distinct_reads(history: History) -> dict[Key, list[Elements]]:
+def _distinct_reads(history: TxnHistory) -> dict[Key, list[Elements]]:
     """Returns each key's distinct reads, shortest first (elle.list-append/sorted-values).
 
     A key with one append and no reads counts as if that element had been read.
@@ -102,7 +102,7 @@ def _distinct_reads(history: History) -> dict[Key, list[Elements]]:
     return reads
 
 
-def _garbage_read(history: History, orders: VersionOrders) -> Finding | None:
+def _garbage_read(history: TxnHistory, orders: VersionOrders) -> Finding | None:
     """Finds an element in a version order that no transaction appended.
 
     Such a history cannot be checked, because the order of the other appends is uncertain. Elle
@@ -117,7 +117,7 @@ def _garbage_read(history: History, orders: VersionOrders) -> Finding | None:
     return None
 
 
-def _versions(history: History, orders: VersionOrders) -> Versions:
+def _versions(history: TxnHistory, orders: VersionOrders) -> Versions:
     versions = Versions()
     for key, order in orders.items():
         for before, after in pairwise([None, *order]):
@@ -177,7 +177,7 @@ def _future_read(txn: Txn) -> Iterator[Finding]:
 # Anomalies within a key
 
 
-def _duplicate_elements(history: History) -> Iterator[Finding]:
+def _duplicate_elements(history: TxnHistory) -> Iterator[Finding]:
     for txn, mop in history.ok_reads():
         if mop.value and len(set(mop.value)) < len(mop.value):
             yield reason("duplicate-elements", txn.op, keys=[mop.key], values=[mop.value])
@@ -192,7 +192,7 @@ def _incompatible_orders(reads: dict[Key, list[Elements]]) -> Iterator[Finding]:
                 break
 
 
-def _dirty_updates(history: History, orders: VersionOrders) -> Iterator[Finding]:
+def _dirty_updates(history: TxnHistory, orders: VersionOrders) -> Iterator[Finding]:
     """Yields each committed append that follows a failed one, ignoring unknown outcomes between."""
     writers = writer_index([*history.possible, *history.failed])
     for key, order in orders.items():

@@ -29,13 +29,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate
 
-from workbench.checkers.elle import Inference, check_transactions
+from workbench.checkers.elle.checker import Inference, check_transactions
 from workbench.checkers.elle.graph import RW, WR, WW, components
 from workbench.checkers.elle.transactions import (
-    History,
     Key,
     MicroOp,
     Txn,
+    TxnHistory,
     Value,
     Versions,
     common_anomalies,
@@ -56,7 +56,7 @@ def check(ops: Sequence[Op], models: Sequence[str]) -> Verdict:
 
 
 def _infer(ops: Sequence[Op]) -> Inference:
-    history = History(ops, "w")
+    history = TxnHistory(ops, "w")
     key_by_type = {type(mop.key): mop.key for txn in history.events for mop in txn.mops}
     if len(key_by_type) > 1:
         examples = " and ".join(map(show, key_by_type.values()))
@@ -89,7 +89,7 @@ def _external_writes(txn: Txn) -> dict[Key, Value]:
     return {mop.key: mop.value for mop in txn.writes}
 
 
-def _versions(history: History) -> Versions:
+def _versions(history: TxnHistory) -> Versions:
     """Indexes the versions, ordering each after nil. Raises HistoryError for ambiguous reads."""
     versions = Versions()
     for txn in history.possible:
@@ -110,7 +110,7 @@ def _versions(history: History) -> Versions:
     return versions
 
 
-def _updates(history: History) -> Iterator[Update]:
+def _updates(history: TxnHistory) -> Iterator[Update]:
     for txn in history.oks:
         writes = _external_writes(txn)
         for key, value in _external_reads(txn).items():
@@ -143,7 +143,7 @@ def _internal(txn: Txn) -> Iterator[Finding]:
 # Anomalies that Elle misses
 
 
-def _garbage_reads(history: History) -> Iterator[Finding]:
+def _garbage_reads(history: TxnHistory) -> Iterator[Finding]:
     """Yields a warning for each external read of a value that no other transaction wrote."""
     writers: dict[tuple[Key, Value], set[int]] = defaultdict(set)  # invocation indices
     for txn in history.events:
@@ -157,7 +157,7 @@ def _garbage_reads(history: History) -> Iterator[Finding]:
                 yield warning("garbage-read", txn.op, keys=[key], values=[value], **change)
 
 
-def _non_repeatable_read(history: History) -> Iterator[Finding]:
+def _non_repeatable_read(history: TxnHistory) -> Iterator[Finding]:
     """Yields a warning for the first transaction that read nil and then a value from one key."""
     for txn in history.oks:
         state: dict[Key, Value] = {}
@@ -169,7 +169,7 @@ def _non_repeatable_read(history: History) -> Iterator[Finding]:
             state[mop.key] = mop.value
 
 
-def _stale_reads(history: History) -> Iterator[Finding]:
+def _stale_reads(history: TxnHistory) -> Iterator[Finding]:
     """Yields a warning for each read of a value that was overwritten before the reader began."""
     writers: dict[Key, list[Txn]] = defaultdict(list)  # in completion order
     sources: dict[tuple[Key, Value], Txn] = {}
@@ -191,7 +191,7 @@ def _stale_reads(history: History) -> Iterator[Finding]:
                     yield warning("stale-read", txn.op, overwriter.op, keys=[key], values=values)
 
 
-def _always_nil(history: History) -> Iterator[Finding]:
+def _always_nil(history: TxnHistory) -> Iterator[Finding]:
     """Yields a warning if every read returned nil, even after a write had been acknowledged."""
     first_writes: dict[Key, int] = {}  # completion indices
     reads_after_write = 0

@@ -19,7 +19,7 @@ from typing import Any
 from workbench.checkers.elle.graph import RW, WR, WW, Dependency, Graph
 from workbench.model.edn import identity
 from workbench.model.finding import Finding
-from workbench.model.history import HistoryError, Op, Pair, clients, paired, show
+from workbench.model.history import HistoryError, Op, Pair, client_events, paired, show
 from workbench.model.verdict import reason
 
 # Keys and values are EDN identities, so they are hashable.
@@ -57,7 +57,7 @@ class Txn:
         return (mop for mop in self.mops if not mop.is_read)
 
 
-class History:
+class TxnHistory:
     """The transactions of a history, by outcome."""
 
     def __init__(self, ops: Iterable[Op], write_f: str) -> None:
@@ -65,7 +65,7 @@ class History:
         self.events: list[Txn] = []  # all invocations and completions
         self.possible: list[Txn] = []  # ok or info; a missing completion counts as info
         self.failed: list[Txn] = []
-        events = clients(ops)
+        events = client_events(ops)
         invocations = {op.index: invocation for op, invocation in paired(events)}
         completed = {invocation.index for invocation in invocations.values()}
         for op in events:
@@ -125,7 +125,9 @@ class Versions:
         """Records that one version of a key is followed by another."""
         self._successors[key, before][after] = None
 
-    def graph(self, history: History, precedence: Sequence[int], wr_loops: bool = False) -> Graph:
+    def graph(
+        self, history: TxnHistory, precedence: Sequence[int], wr_loops: bool = False
+    ) -> Graph:
         """Builds the graph of ww, wr and rw edges. See `Graph` for `precedence`.
 
         With `wr_loops`, a transaction that reads its own later write gets an edge to itself.
@@ -148,12 +150,12 @@ class Versions:
         return graph
 
 
-def common_anomalies(history: History) -> list[Finding]:
+def common_anomalies(history: TxnHistory) -> list[Finding]:
     """Returns the aborted reads, intermediate reads and lost updates."""
     return [*_aborted_reads(history), *_intermediate_reads(history), *_lost_updates(history)]
 
 
-def _aborted_reads(history: History) -> Iterator[Finding]:
+def _aborted_reads(history: TxnHistory) -> Iterator[Finding]:
     aborted = writer_index(history.failed)
     if not aborted:  # avoids scanning every element of every read
         return
@@ -164,7 +166,7 @@ def _aborted_reads(history: History) -> Iterator[Finding]:
                 yield reason("aborted-read", *ops, keys=[mop.key], values=[value], type="G1a")
 
 
-def _intermediate_reads(history: History) -> Iterator[Finding]:
+def _intermediate_reads(history: TxnHistory) -> Iterator[Finding]:
     intermediate: dict[tuple[Key, Value], Txn] = {}
     for txn in history.events:
         latest: dict[Key, Value] = {}
@@ -180,7 +182,7 @@ def _intermediate_reads(history: History) -> Iterator[Finding]:
             yield reason("intermediate-read", *ops, keys=[mop.key], values=[value], type="G1b")
 
 
-def _lost_updates(history: History) -> Iterator[Finding]:
+def _lost_updates(history: TxnHistory) -> Iterator[Finding]:
     updaters: dict[tuple[Key, Value], list[Txn]] = defaultdict(list)
     for txn in history.oks:
         first_reads: dict[Key, Value] = {}

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from workbench.model.finding import Code
+from workbench.model.tracebacks import NODE_PY
 from workbench.report.diagnostics.template import Template, case
-from workbench.store.tracebacks import NODE_PY
 
 ONE_PER_LINE = "Print one message per line on stdout, and everything else on stderr."
 USE_TIMERS = (

@@ -8,7 +8,7 @@ A template can refer to a finding's details by name, and to these fields:
 | node               | the first of the nodes                                        |
 | keys, values       | as EDN                                                        |
 | key                | "key 0", or "the register" if there is no key                 |
-| ops                | an `Event` for each operation                                 |
+| ops                | an `EventText` for each event                                 |
 | messages           | their bodies; empty unless the journal has kept all of them   |
 
 A clause in <angle brackets> is omitted if one of its fields is missing, None, False or empty.
@@ -58,7 +58,7 @@ def case(evidence: str, hint: str = "", quote: str = "") -> Template:
     return Template("", evidence, hint, quote)
 
 
-class Event(NamedTuple):
+class EventText(NamedTuple):
     """An event of the history, as templates see it. Times read "at 1.674 s"."""
 
     client: str  # "c7", or "process 7" if the record has no client ids
@@ -100,7 +100,7 @@ class Fields(Formatter):
 
     def __init__(self, finding: Finding, record: Record) -> None:
         self.details, self._record = finding.details, record
-        self.ops = [*map(self.event, finding.operations)]
+        self.ops = [*map(self.event, finding.events)]
         journal, keys = record.journal, [*map(FORMATS["edn"], finding.keys)]
         has_messages = all(id in journal for id in finding.messages)
         self.named: dict[str, Any] = {
@@ -115,7 +115,7 @@ class Fields(Formatter):
             **finding.details,
         }
 
-    def event(self, index: int) -> Event:
+    def event(self, index: int) -> EventText:
         """Returns the event with this index in the history."""
         op, has_clients = self._record.events[index], bool(self._record.metadata.clients)
         end, start = self._record.operations.get(index, (op, op))
@@ -128,7 +128,9 @@ class Fields(Formatter):
             return f"{time} (event {op.index})" if op.time else f"at event {op.index}"
 
         client = self._record.client_of(op) if has_clients else f"process {op.process}"
-        return Event(client, op.f, op.type, FORMATS["edn"](op.value), at(op), at(start), at(end))
+        return EventText(
+            client, op.f, op.type, FORMATS["edn"](op.value), at(op), at(start), at(end)
+        )
 
     def fill(self, template: str, **more: Any) -> str:
         """Fills a template. Raises LookupError if a field outside a clause is missing."""

@@ -17,10 +17,18 @@ from typing import Any, NamedTuple, TypeVar
 from workbench.clock import MILLISECOND, SECOND, seconds
 from workbench.model import edn
 from workbench.model.finding import Finding
-from workbench.model.history import OUTCOMES, Op, Operation, clients, operations, outcome, shorten
+from workbench.model.history import (
+    OUTCOMES,
+    Op,
+    Operation,
+    client_events,
+    operations,
+    outcome,
+    shorten,
+)
 from workbench.model.record import Record
+from workbench.report import roles
 from workbench.report.drawing import describe_operation, tag, tooltip
-from workbench.store import roles
 
 SAMPLE_SIZE = 500  # operations per outcome; as many of the slowest are drawn in addition
 MAX_ROLE_SPANS = 1_000
@@ -60,7 +68,7 @@ class Timeline:
         self.end = run_end if end is None else int(end * SECOND)
         self.errors: dict[str, str] = {}  # by file name
         try:
-            self.operations = self._visible(operations(clients(record.history), run_end))
+            self.operations = self._visible(operations(client_events(record.history), run_end))
         except ValueError as error:
             self.operations, self.errors["history.edn"] = [], str(error)
         self.faults = self._visible(_faults(record.history, run_end))
@@ -71,7 +79,7 @@ class Timeline:
                 self.role_spans += self._visible(spans)
 
         by_index = {i: op for op in self.operations for i in (op.start_index, op.end_index)}
-        indices = [index for finding in findings for index in sorted(finding.operations)]
+        indices = [index for finding in findings for index in sorted(finding.events)]
         self.anomalous = [by_index[index] for index in indices if index in by_index]
         times = [finding.time for finding in findings if finding.time is not None]
         times += [op.start for op in self.anomalous]

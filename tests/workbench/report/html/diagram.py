@@ -62,7 +62,7 @@ class LogLine(NamedTuple):
     text: str
 
 
-class Event(NamedTuple):
+class RowItem(NamedTuple):
     """Something that needs a row. Events sort in the order in which they are drawn."""
 
     time: int  # ns
@@ -125,9 +125,9 @@ def message_diagram(
     for message in messages:
         is_marked = message.id in marked
         x1, x2 = xs[_lane(message.src)], xs[_lane(message.dest)]
-        y = ys[Event(message.sent_at, message.id, SEND)]
+        y = ys[RowItem(message.sent_at, message.id, SEND)]
         for time in message.received_at:
-            end_y = ys[Event(time, message.id, RECEIVE)]
+            end_y = ys[RowItem(time, message.id, RECEIVE)]
             arrows.append(_arrow(message, x1, y, x2, end_y, is_marked))
         if not message.received_at:
             direction = 1 if x1 < x2 else -1
@@ -147,15 +147,15 @@ def _lane(name: str) -> str:
     return CLIENTS_LANE if re.fullmatch(r"c\d+", name) else name
 
 
-def _log_event(line: LogLine, number: int, messages: Sequence[Envelope]) -> Event:
+def _log_event(line: LogLine, number: int, messages: Sequence[Envelope]) -> RowItem:
     """Orders a log line after what its node received, but before what it sent at the same time."""
     for message in messages:
         if message.src == line.node and abs(message.sent_at - line.time) <= LOG_RESOLUTION:
-            return Event(message.sent_at, message.id - 0.5, LOG, number)
-    return Event(line.time + LOG_RESOLUTION, math.inf, LOG, number)
+            return RowItem(message.sent_at, message.id - 0.5, LOG, number)
+    return RowItem(line.time + LOG_RESOLUTION, math.inf, LOG, number)
 
 
-def _assign_rows(messages: Sequence[Envelope], log_events: Sequence[Event]) -> dict[Event, int]:
+def _assign_rows(messages: Sequence[Envelope], log_events: Sequence[RowItem]) -> dict[RowItem, int]:
     """Returns the y of each event, in order.
 
     Consecutive events share a row if they are the sending and the receipt of one message,
@@ -163,7 +163,7 @@ def _assign_rows(messages: Sequence[Envelope], log_events: Sequence[Event]) -> d
     """
     by_id: dict[float, Envelope] = {message.id: message for message in messages}
 
-    def shares_row(previous: Event, event: Event) -> bool:
+    def shares_row(previous: RowItem, event: RowItem) -> bool:
         if LOG in (previous.kind, event.kind):
             return False
         if event.kind != previous.kind:
@@ -175,9 +175,9 @@ def _assign_rows(messages: Sequence[Envelope], log_events: Sequence[Event]) -> d
 
     events = set(log_events)
     for message in messages:
-        events.add(Event(message.sent_at, message.id, SEND))
-        events.update(Event(time, message.id, RECEIVE) for time in message.received_at)
-    ys: dict[Event, int] = {}
+        events.add(RowItem(message.sent_at, message.id, SEND))
+        events.update(RowItem(time, message.id, RECEIVE) for time in message.received_at)
+    ys: dict[RowItem, int] = {}
     y, previous = HEADER_HEIGHT + 8, None
     for event in sorted(events):
         if previous and not shares_row(previous, event):
@@ -186,7 +186,7 @@ def _assign_rows(messages: Sequence[Envelope], log_events: Sequence[Event]) -> d
     return ys
 
 
-def _axes(xs: Mapping[str, float], ys: Mapping[Event, int], height: int) -> Iterator[str]:
+def _axes(xs: Mapping[str, float], ys: Mapping[RowItem, int], height: int) -> Iterator[str]:
     """Yields the lanes, and a timestamp for each row whose time differs from the one above."""
     for name, x in xs.items():
         yield _text(escape(name), x, 14, 0, "name")

@@ -7,8 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from test_workbench.support import anomalies, protocol, raft_messages
-from test_workbench.support.findings import find
+from support import anomalies, protocol, raft_messages
+from support.findings import find
 from workbench.checkers import raft
 from workbench.clock import SECOND
 from workbench.model.finding import Code, Finding, Severity

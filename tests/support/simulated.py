@@ -6,8 +6,8 @@ import shlex
 import tempfile
 from pathlib import Path
 
-from test_workbench.support.findings import RENDERING_FAILED
-from test_workbench.support.terminal import runnable
+from support.findings import RENDERING_FAILED
+from support.terminal import runnable
 from workbench.cli import flags
 from workbench.explain import explain
 from workbench.model.finding import Finding

@@ -9,7 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO
 
-ROOT = Path(__file__).resolve().parents[3]
+from support import ROOT
+
 ENVIRONMENT = {**os.environ, "MAELSTROM": "workbench"}
 ENVIRONMENT.pop("PYTHONUNBUFFERED", None)  # buffered output is harder: the last flush can fail
 ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)  # avoid recompiling for every command

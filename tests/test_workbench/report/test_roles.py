@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from workbench.clock import SECOND
-from workbench.store import roles
+from workbench.report import roles
 
 FOLLOWS, LEADS = "n1 term 1: follower of n0", "n1 term 2: leader, elected by n0"
 START, KILL = "--- n1: start 1", "--- n1: killed"

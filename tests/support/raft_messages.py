@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from test_workbench.support.terminal import ROOT
+from support import ROOT
 from workbench.cli import flags
 from workbench.clock import MILLISECOND
 from workbench.model.edn import Keyword

@@ -39,14 +39,14 @@ LIBRARY_FRAME = re.compile(  # frames outside the user's code
 )
 
 
-class Failure(NamedTuple):
+class LoggedError(NamedTuple):
     """An error that a node printed."""
 
     error: str
     place: str  # path:line of the innermost frame in the user's code; "" if unknown
 
 
-def failures(lines: Iterable[str]) -> Iterator[Failure]:
+def logged_errors(lines: Iterable[str]) -> Iterator[LoggedError]:
     """Yields each error found in a node's stderr."""
     error = ""  # the error whose frames are being read, in languages that print it first
     places: list[str] = []  # the user's frames so far, in the order printed
@@ -56,13 +56,13 @@ def failures(lines: Iterable[str]) -> Iterator[Failure]:
         line = GO_INTERLEAVED_LOG.sub(r"\1", raw_line)
         is_indented = line[:1].isspace()
         if in_python and not is_indented:  # the error that ends a Python traceback
-            yield _failure(line, places[::-1])
+            yield _logged_error(line, places[::-1])
             places, in_python = [], False
         elif in_python:
             places += _places(line)
         elif PYTHON_TRACEBACK.match(line) or ERROR_START.search(line):
             if error:
-                yield _failure(error, places)
+                yield _logged_error(error, places)
             in_python = bool(PYTHON_TRACEBACK.match(line))
             error, places = "" if in_python else line, _places(line)
         elif not error and STACK_FRAME.match(line) and re.match(rf"\S|{INNER_PREFIX}", previous):
@@ -73,11 +73,11 @@ def failures(lines: Iterable[str]) -> Iterator[Failure]:
         elif error.endswith(":"):  # Rust prints the message on the line after the location
             error += f" {line}"
         elif error and places:
-            yield _failure(error, places)
+            yield _logged_error(error, places)
             error, places = "", []
         previous = line
     if error:
-        yield _failure(error, places)
+        yield _logged_error(error, places)
 
 
 def _places(line: str) -> list[str]:
@@ -85,8 +85,8 @@ def _places(line: str) -> list[str]:
     return [f"{match[1] or match[3]}:{match[2] or match[4]}"] if match else []
 
 
-def _failure(error: str, places: list[str]) -> Failure:
-    """Builds a failure from its frames, innermost first."""
+def _logged_error(error: str, places: list[str]) -> LoggedError:
+    """Builds an error from its frames, innermost first."""
     # Skip frames in a copy of node.py, unless the user's program itself has that name.
     user_places = [place for place in places if "/node.py:" not in place] or places
-    return Failure(error.strip(), user_places[0] if user_places else "")
+    return LoggedError(error.strip(), user_places[0] if user_places else "")

@@ -85,7 +85,7 @@ EXAMPLES = {
         Example(
             "0 invoke echo 1\n0 ok echo 2\n" + one_by_one("1 echo 2"),
             "echo-mismatch",
-            operations=[1],
+            events=[1],
             values=[1, 2],
             is_swapped=True,
         ),
@@ -96,7 +96,7 @@ EXAMPLES = {
             one_by_one("0 generate 7", "1 generate 7"),
             "duplicate-id",
             values=[7],
-            operations=[1, 3],
+            events=[1, 3],
         ),
         Example(one_by_one("0 generate 7", '1 generate "a"'), "unordered-ids", values=["a", 7]),
     ],
@@ -112,13 +112,13 @@ EXAMPLES = {
             "stale-read",
             keys=[0],
             values=[1, 3],
-            operations=[4, 2],
+            events=[4, 2],
         ),
         Example(
             WROTE_1 + "1 invoke read nil\n1 fail read nil 20",
             "stale-read",
             case="absent",
-            operations=[2, 0],
+            events=[2, 0],
             needs_error_20=True,
         ),
         Example(
@@ -145,14 +145,14 @@ EXAMPLES = {
             + one_by_one("0 read 9"),
             "non-linearizable",
             states=[[1, 0], [2, 1]],
-            operations=[4, 0, 1],
+            events=[4, 0, 1],
         ),
         Example(
             "".join(f"{n} {type} write {n}\n" for type in ("invoke", "ok") for n in (1, 2, 3))
             + one_by_one("0 read 9"),
             "non-linearizable",
             states=[[1], [2], [3]],
-            operations=[6],
+            events=[6],
         ),
         Example(
             "".join(f"{n} invoke write {n}\n{n} info write {n}\n" for n in (3, 4, 5))
@@ -182,18 +182,18 @@ EXAMPLES = {
             "lost-element",
             case="acknowledged",
             values=[1],
-            operations=[1, 2],
+            events=[1, 2],
         ),
         Example(
             "0 invoke add 1\n" + one_by_one("1 read [1]", "2 read []"),
             "lost-element",
             case="read",
-            operations=[2, 3],
+            events=[2, 3],
         ),
         Example(one_by_one("0 add 1", "0 add 2", "0 add 3", "1 read []"), "lost-element", count=3),
         Example(one_by_one("0 add 1", "1 read [1 1]"), "repeated-element", values=[1], times=2),
         Example(
-            one_by_one("0 add 1", "1 read [1 9]"), "unexpected-element", values=[9], operations=[3]
+            one_by_one("0 add 1", "1 read [1 9]"), "unexpected-element", values=[9], events=[3]
         ),
         Example(
             one_by_one("0 add 1", '1 read [1 "1"]'),
@@ -205,7 +205,7 @@ EXAMPLES = {
             one_by_one("0 add 1", "1 read []", "2 read [1]"),
             "late-element",
             values=[1],
-            operations=[1, 3],
+            events=[1, 3],
         ),
         Example(
             one_by_one("0 add [7 1]", "1 add [8 5]") + "0 invoke read [7 nil]\n0 ok read [7 #{1}]",
@@ -221,9 +221,7 @@ EXAMPLES = {
         ),
     ],
     "pn-counter": [
-        Example(
-            one_by_one("0 add 5", "1 read 4"), "wrong-final-count", values=[4, 5], operations=[3]
-        ),
+        Example(one_by_one("0 add 5", "1 read 4"), "wrong-final-count", values=[4, 5], events=[3]),
         Example(
             one_by_one("0 add 5", "1 read 4", "2 read 3", "3 read 2"), "wrong-final-count", count=3
         ),
@@ -254,28 +252,28 @@ EXAMPLES = {
             "inconsistent-offsets",
             offset=0,
             values=[10, 13],
-            operations=[1, 7],
+            events=[1, 7],
         ),
         Example(
             one_by_one(sent(1, 10), polled(1, "[0 10]")),
             "duplicate",
             values=[10],
             offsets=[0, 1],
-            operations=[3, 1],
+            events=[3, 1],
         ),
         Example(
             one_by_one(*LOG, polled(1, "[1 11]", "[5 12]")),
             "lost-write",
             values=[10],
             offsets=[0, 5],
-            operations=[1],
+            events=[1],
         ),
         Example(
             one_by_one(*LOG, polled(1, "[0 10]"), polled(1, "[5 12]")),
             "skipped-messages",
             type="poll-skip",
             listed=[11],
-            operations=[7, 9],
+            events=[7, 9],
         ),
         Example(
             one_by_one(*LOG, polled(1, "[0 10]", "[5 12]")),
@@ -289,7 +287,7 @@ EXAMPLES = {
             "nonmonotonic-offsets",
             type="nonmonotonic-poll",
             values=[12, 10],
-            operations=[7, 9],
+            events=[7, 9],
         ),
         Example(
             one_by_one(*LOG, polled(1, "[1 11]", "[0 10]")),
@@ -307,7 +305,7 @@ EXAMPLES = {
             failed('send [[:send "k" 13]]') + one_by_one(*LOG, polled(1, "[7 13]")),
             "aborted-read",
             values=[13],
-            operations=[9, 1],
+            events=[9, 1],
         ),
         Example(
             one_by_one(*LOG, '1 txn [[:send "k" [6 13]] [:poll {"k" [[6 13]]}]]'),
@@ -324,7 +322,7 @@ EXAMPLES = {
             one_by_one(*LOG, POLL_ALL, polled(1, "[7 13]")),
             "garbage-read",
             values=[13],
-            operations=[9],
+            events=[9],
         ),
         Example(
             one_by_one(*LOG, polled(1, '[0 "10"]')), "garbage-read", integer=10, read_as="string"
@@ -342,7 +340,7 @@ EXAMPLES = {
             SKEW,
             "dependency-cycle",
             type="G-single-item",
-            operations=[3, 2],
+            events=[3, 2],
             edges=[["rw", 2, None, 1, False], ["wr", 1, 1, None, False]],
         ),
         Example(
@@ -360,13 +358,13 @@ EXAMPLES = {
             Settings(consistency_models=("strong-session-serializable",)),
             type="G0-process",
         ),
-        Example(DIRTY_UPDATE, "aborted-read", keys=[1], values=[1], operations=[5, 1]),
-        Example(DIRTY_UPDATE, "dirty-update", keys=[1], values=[1, 2], operations=[1, 3]),
+        Example(DIRTY_UPDATE, "aborted-read", keys=[1], values=[1], events=[5, 1]),
+        Example(DIRTY_UPDATE, "dirty-update", keys=[1], values=[1, 2], events=[1, 3]),
         Example(
             at_once("[[:append 1 1] [:append 1 2]]", "[[:r 1 [1]]]"),
             "intermediate-read",
             values=[1],
-            operations=[3, 2],
+            events=[3, 2],
         ),
         Example(
             at_once("[[:append 1 1] [:r 1 [2]]]", "[[:append 1 2]]"),
@@ -386,7 +384,7 @@ EXAMPLES = {
             at_once("[[:r 1 nil] [:append 1 1]]", "[[:r 1 nil] [:append 1 2]]"),
             "lost-update",
             values=[None],
-            operations=[2, 3],
+            events=[2, 3],
         ),
         Example(at_once("[[:append 1 1]]", "[[:r 1 [1 9]]]"), "garbage-read", keys=[1], values=[9]),
         Example(
@@ -403,7 +401,7 @@ EXAMPLES = {
             "0 invoke txn [[:append 1 1]]\n0 ok txn [[:append 1 2]]",
             "changed-transaction",
             severity="warning",
-            operations=[1],
+            events=[1],
         ),
         Example(SKEW, "vacuous-model", Settings(consistency_models=("linearizable",))),
     ],
@@ -444,7 +442,7 @@ EXAMPLES = {
         Example(
             at_once("[[:r 1 1] [:w 1 1]]", "[[:r 1 1]]"),
             "dependency-cycle",
-            operations=[2],
+            events=[2],
             edges=[["wr", 1, 1, None, False]],
         ),
         Example(at_once("[[:w 1 1]]", "[[:w 1 1]]", "[[:r 1 1]]"), "uncheckable-history"),
@@ -454,7 +452,7 @@ EXAMPLES = {
             "garbage-read",
             keys=[5],
             values=[2],
-            operations=[3],
+            events=[3],
         ),
         Example(at_once("[[:r 1 4] [:w 1 4]]"), "garbage-read", values=[4]),
         Example(
@@ -471,7 +469,7 @@ EXAMPLES = {
             "stale-read",
             keys=[5],
             values=[1, 2],
-            operations=[5, 3],
+            events=[5, 3],
         ),
     ],
 }

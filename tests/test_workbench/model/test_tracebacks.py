@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from workbench.store.tracebacks import NODE_PY, failures
+from workbench.model.tracebacks import NODE_PY, logged_errors
 
 FAILURES = {  # stderr -> (error, location)
     f"""\
@@ -127,5 +127,5 @@ KeyError: 'x'""": ("KeyError: 'x'", "/home/me/add.py:7"),
 @pytest.mark.parametrize("text", FAILURES)
 def test_finds_a_stack_trace_among_other_output(text: str) -> None:
     expected = FAILURES[text]
-    detected = [*failures(["n0 term 1: follower", *text.split("\n"), "n0 goes on", ""])]
+    detected = [*logged_errors(["n0 term 1: follower", *text.split("\n"), "n0 goes on", ""])]
     assert detected == ([expected] if expected else [])

@@ -1,0 +1,173 @@
+"""Turns the anomalies of a transactional history into a verdict."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from workbench.checkers.elle.consistency_models import (
+    boundary,
+    cycle_exists_type,
+    forbidden_anomalies,
+    model_name,
+    violated_models,
+    weaker_than,
+)
+from workbench.checkers.elle.graph import CYCLE_EDGES, PROCESS, Graph, cycle_anomalies
+from workbench.model.edn import Keyword, identity, keyed
+from workbench.model.finding import Finding
+from workbench.model.history import HistoryError, Op, client_events, paired
+from workbench.model.verdict import Verdict, reason, warning
+
+MAX_EXAMPLES_PER_TYPE = 8
+MIN_TXNS_TO_EXPECT_EDGES = 50
+EMPTY_GRAPH: Final = "empty-transaction-graph"
+
+Anomalies = dict[str, list[Finding]]  # by Elle's name for the anomaly
+
+
+@dataclass(frozen=True)
+class Inference:
+    """What `list_append` or `rw_register` infers from a history before the search for cycles."""
+
+    graph: Graph  # without process and real-time edges
+    anomalies: list[Finding]
+    # The rest are anomalies that Elle misses, so they never decide the verdict.
+    warnings: Sequence[Finding] = ()
+    garbage_reads: Sequence[Finding] = ()  # reported as reasons if the history is invalid anyway
+    stale_reads: Sequence[Finding] = ()  # reported only if the model requires real-time order
+
+
+def check_transactions(
+    ops: Sequence[Op],
+    infer: Callable[[Sequence[Op]], Inference | Finding],
+    models: Sequence[str],
+    empty_graph_is_invalid: bool = False,
+) -> Verdict:
+    """Checks a history against consistency models (elle.txn/result-map).
+
+    If the history cannot be checked, `infer` returns a finding or raises HistoryError, and the
+    verdict is unknown. By default it is also unknown if no transaction depends on another.
+    """
+    warnings = list(_changed_replies(ops))
+    try:
+        forbidden = forbidden_anomalies(models)
+        inference = infer(ops)
+    except HistoryError as error:
+        inference = reason("uncheckable-history", error=str(error))
+    if isinstance(inference, Finding):
+        return Verdict.of(None, {"error": inference}, [inference, *warnings])
+
+    anomalies = _all_anomalies(inference, client_events(ops), forbidden, empty_graph_is_invalid)
+    warnings += _warnings(inference, anomalies, models)
+    types = _without_redundant(anomalies.keys() & {*forbidden, EMPTY_GRAPH})
+    if not types:
+        return Verdict.of(True, {}, [*inference.garbage_reads, *warnings])
+
+    examples = {type: anomalies[type][:MAX_EXAMPLES_PER_TYPE] for type in types}
+    weakest, stronger = boundary(anomalies)
+    entries: dict[str, Any] = {
+        "anomaly-types": [Keyword(type) for type in types],
+        "anomalies": keyed(examples),
+        "not": frozenset(map(Keyword, weakest)),
+        "also-not": frozenset(map(Keyword, stronger)),
+    }
+    reasons = [replace(anomalies[type][0], count=len(anomalies[type])) for type in types]
+    reasons.sort(key=lambda finding: len(finding.events))
+    violations = [type for type in types if type != EMPTY_GRAPH or empty_graph_is_invalid]
+    if not violations:
+        return Verdict.of(None, {**entries, "error": reasons[0]}, [*reasons, *warnings])
+    if violations != [EMPTY_GRAPH]:
+        satisfied = _strongest_satisfied(anomalies, models)
+        summary = reason("model-violated", models=[*models], types=violations, satisfied=satisfied)
+        reasons.insert(0, summary)
+    garbage_reads = [replace(finding, severity="reason") for finding in inference.garbage_reads]
+    return Verdict.of(False, entries, [*garbage_reads, *reasons, *warnings], _files(examples))
+
+
+def by_anomaly_type(findings: Iterable[Finding]) -> Anomalies:
+    """Groups findings by their "type" detail, or by their code if they have none."""
+    anomalies: Anomalies = {}
+    for finding in findings:
+        anomalies.setdefault(finding.details.get("type", finding.code), []).append(finding)
+    return anomalies
+
+
+def _all_anomalies(
+    inference: Inference, ops: Sequence[Op], forbidden: set[str], empty_graph_is_invalid: bool
+) -> Anomalies:
+    """Adds the real-time or process edges that the models need, and searches for cycles."""
+    graph = inference.graph
+    if _needs_realtime(forbidden):
+        graph.link_realtime(ops)
+    elif any(type.endswith("-process") for type in forbidden):
+        graph.link_processes()
+    findings = [*inference.anomalies, *cycle_anomalies(graph)]
+    if graph.is_empty:
+        oks = sum(op.type == "ok" for op in ops)
+        case = "too-few" if oks < MIN_TXNS_TO_EXPECT_EDGES else "no-dependencies"
+        findings.append(reason(EMPTY_GRAPH, case=case, oks=oks, is_invalid=empty_graph_is_invalid))
+    return by_anomaly_type(findings)
+
+
+def _needs_realtime(forbidden: Iterable[str]) -> bool:
+    return any(type.endswith("-realtime") for type in forbidden)
+
+
+def _without_redundant(types: set[str]) -> list[str]:
+    """Sorts types, dropping X-cycle-exists if a more specific anomaly already violates model X."""
+    specific = {type for type in types if not type.endswith("-cycle-exists")}
+    return sorted(types - set(map(cycle_exists_type, violated_models(specific))))
+
+
+def _strongest_satisfied(anomalies: Anomalies, models: Sequence[str]) -> list[str]:
+    """Returns the strongest models below `models` that the history still satisfies.
+
+    Only models defined by cycles count, because Elle has no complete test for the others. A graph
+    with real-time edges has no process edges, so the models that need those were not tested.
+    """
+    missing_edges = PROCESS if _needs_realtime(forbidden_anomalies(models)) else 0
+    tested = {model for model, edges in CYCLE_EDGES.items() if not edges & missing_edges}
+    satisfied = (tested & weaker_than(map(model_name, models))) - violated_models(anomalies)
+    strongest = satisfied - weaker_than(satisfied)
+    return [model for model in CYCLE_EDGES if model in strongest]
+
+
+def _files(examples: Anomalies) -> dict[str, Any]:
+    """Returns the data for Elle's files: a text for each type, and a diagram of each cycle."""
+    texts = {f"elle/{type}.txt": group for type, group in examples.items() if type != EMPTY_GRAPH}
+    return texts | {
+        f"elle/{type}/{number}.svg": finding
+        for type, group in examples.items()
+        for number, finding in enumerate(group)
+        if finding.code == "dependency-cycle"
+    }
+
+
+def _warnings(
+    inference: Inference, anomalies: Anomalies, models: Sequence[str]
+) -> Iterator[Finding]:
+    forbidden = forbidden_anomalies(models)
+    yield from inference.warnings
+    if not forbidden:
+        yield warning("vacuous-model", models=[*models])
+    if "G-single-item-realtime" in forbidden:
+        yield from inference.stale_reads
+    if "internal" in anomalies and "internal" not in forbidden:
+        example = anomalies["internal"][0].with_details(allowed_by=[*models])
+        yield replace(example, severity="warning")
+
+
+def _changed_replies(ops: Sequence[Op]) -> Iterator[Finding]:
+    """Yields a warning for each reply whose micro-ops differ from those of its request."""
+    for reply, request in paired(client_events(ops)):
+        if reply.type == "ok" and _without_read_values(reply) != _without_read_values(request):
+            yield warning("changed-transaction", reply, values=[request.value, reply.value])
+
+
+def _without_read_values(op: Op) -> Any:
+    mops = op.value if isinstance(op.value, list) else [op.value]
+    return identity(
+        [mop[:2] if isinstance(mop, list) and mop[:1] == [Keyword("r")] else mop for mop in mops]
+    )
