@@ -3,10 +3,11 @@
 import os
 from contextlib import suppress
 
-with suppress(ImportError):  # test_map.py needs only pytest
+# Hypothesis is optional here, so that test_map.py can run with only pytest installed.
+with suppress(ImportError):
     from hypothesis import settings
 
-    # A slow example on a busy machine is not a failure.
+    # Disable Hypothesis's time limit per example, which a busy machine could exceed.
     settings.register_profile("no deadline", deadline=None)
     settings.load_profile("no deadline")
 

@@ -91,7 +91,8 @@ def test_a_transaction_applies_its_operations_in_order() -> None:
         ],
     }
     assert state.map == {1: "b", 2: [5, 6], 3: [7]}
-    assert first == [5]  # not mutated, since a log entry may share the list
+    # The append must not mutate the original list, because a log entry may refer to it.
+    assert first == [5]
 
 
 def test_a_transaction_that_appends_to_a_non_list_changes_nothing() -> None:

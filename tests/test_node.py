@@ -26,7 +26,7 @@ INIT = {"type": "init", "node_id": "n1", "node_ids": ["n1"]}
 
 
 def make_world(*others: str, init: bool = True) -> tuple[World, InProcessNode]:
-    """Creates n1 and any other nodes. All reply to ping with pong, and n1 to x with x_ok."""
+    """Creates n1 and these other nodes. All of them handle `ping`, and n1 also handles `x`."""
     world = World()
     for node_id in ("n1", *others):
         world.add(node_id, lambda node: node.on("ping", partial(reply_with, node, "pong")))
@@ -148,7 +148,7 @@ def test_a_message_without_msg_id_gets_no_reply() -> None:
     assert not world.inbox
 
 
-def test_an_error_without_a_reply_is_logged() -> None:
+def test_an_error_is_logged_if_the_request_expects_no_reply() -> None:
     _, node = make_world()
     node.read(line(type="gosip"))
     assert node.log_lines == ["error 10: n1 has no handler for 'gosip'"]
@@ -194,7 +194,8 @@ def test_a_malformed_line_is_logged_and_does_not_affect_other_lines() -> None:
         assert why in node.log_lines[0] and repr(text) in node.log_lines[0]
         world.inbox.clear()
     halves = line(type="x", msg_id=8, text="a|b").split(b"|")
-    node.read(b"\n".join([*halves, good + b"," + good]))  # three messages, but none on its own line
+    # Neither a message split across two lines nor two messages on one line are accepted.
+    node.read(b"\n".join([*halves, good + b"," + good]))
     assert not world.inbox
 
 
@@ -268,7 +269,7 @@ def test_a_base_exception_in_a_handler_or_timer_exits_the_node(error: BaseExcept
 
 
 def test_a_send_from_another_thread_does_not_wait_for_the_turn() -> None:
-    """The turn is waiting for the sender, so a send that waited for the turn would deadlock."""
+    """The handler blocks until another thread has sent, so a blocking send would deadlock."""
     world, node = make_world()
     turn_waits, sent = threading.Event(), threading.Event()
 
@@ -306,7 +307,7 @@ def test_timers_run_after_init_in_order_of_deadline_then_creation() -> None:
     assert runs == ["a", "b", "c"]
 
 
-def test_a_timer_that_a_turn_starts_waits_for_the_next_turn() -> None:
+def test_a_timer_set_during_a_turn_does_not_run_in_the_same_turn() -> None:
     _, node = make_world()
     runs: list[int] = []
 
@@ -339,7 +340,8 @@ def test_a_timer_can_cancel_another_that_is_due_in_the_same_turn() -> None:
 
 def test_cancelled_timers_do_not_trigger_a_turn() -> None:
     world, node = make_world()
-    node.after(9.0, lambda: None)  # keeps the cancelled timers from the head of the queue
+    # This live timer stays at the head of the queue, so the cancelled ones queue up behind it.
+    node.after(9.0, lambda: None)
     world.advance(0)
     for _ in range(100):
         node.after(9.5, lambda: None).cancel()
@@ -382,7 +384,8 @@ def test_an_rpc_without_a_reply_calls_on_timeout_once() -> None:
     outcomes: list[object] = []
     node.rpc("n2", {"type": "ping"}, outcomes.append, 1.0, lambda: outcomes.append(world.time))
     world.advance(0)
-    for other in (True, 99, "1", [1], {"a": 1}, 1.5):  # true equals 1 in Python
+    # None of these may match the request's msg_id of 1, even though True == 1 in Python.
+    for other in (True, 99, "1", [1], {"a": 1}, 1.5):
         node.read(line("n2", in_reply_to=other))
     world.advance(10.0)
     node.read(line("n2", type="pong", in_reply_to=1))
@@ -445,7 +448,7 @@ def test_an_rpc_that_cannot_be_sent_leaves_nothing_behind() -> None:
     assert not node._callbacks and not node._timers and not node._deferred
 
 
-# As a process
+# Running as a subprocess
 
 
 class NodeProcess:
@@ -454,7 +457,7 @@ class NodeProcess:
     def __init__(self, program: str) -> None:
         self.stderr = tempfile.TemporaryFile()  # noqa: SIM115 (a full pipe would block the node)
         start = "import logging, os, signal, subprocess, sys\nfrom node import *\n"
-        start += "signal.alarm(60)\n"  # turns a hang into a failure
+        start += "signal.alarm(60)\n"  # kill the node if it hangs, so that the test fails
         program = f"{start}{program}\nnode.main()"
         self.process = subprocess.Popen(
             [sys.executable, "-c", program],
@@ -506,7 +509,8 @@ def test_once_main_runs_only_messages_reach_stdout() -> None:
     assert child.process.stdout and child.process.stdout.readline() == b"early\n"
     child.send(line(**INIT, msg_id=1), line(type="x", msg_id=2))
     assert [child.body()["in_reply_to"] for _ in range(2)] == [1, 2]
-    assert b"hello" in os.pread(child.stderr.fileno(), 1000, 0)  # not buffered until exit
+    # The output of print() reaches stderr right away, not only when the node exits.
+    assert b"hello" in os.pread(child.stderr.fileno(), 1000, 0)
     status, out, stderr = child.close()
     assert (status, out, sorted(stderr.split())) == (
         0,
@@ -526,7 +530,7 @@ def test_a_burst_is_sent_in_one_write_and_the_final_newline_is_optional() -> Non
         assert [child.body() for _ in range(100)] == [
             {"n": 1, "in_reply_to": n} for n in range(100)
         ]
-        long = line(type="x", msg_id=7, text="x" * 1_000_000)  # takes many reads
+        long = line(type="x", msg_id=7, text="x" * 1_000_000)  # too long for a single read()
         child.send(long, line(type="x", msg_id=8), end=b"")
         status, out, stderr = child.close()
         assert (status, out.count(b"\n"), stderr) == (0, 2, "")
@@ -535,7 +539,8 @@ def test_a_burst_is_sent_in_one_write_and_the_final_newline_is_optional() -> Non
 def test_a_new_timer_wakes_an_idle_node() -> None:
     later = "lambda msg: [node.after(0, lambda: node.reply(msg, {}))]"
     with running(f"node.every(1000, list)\nnode.on('x', {later})") as child:
-        for number in range(20):  # at first, the timer thread may not be asleep yet
+        # Repeat, because the timer thread may not be asleep yet when the first request arrives.
+        for number in range(20):
             child.send(line(type="x", msg_id=number))
             assert child.body() == {"in_reply_to": number}
 

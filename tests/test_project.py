@@ -34,7 +34,7 @@ NODES = (ROOT / "tests" / "nodes" / "README.md").read_text()
 COMMAND = r"^    \./maelstrom (test|check) (.*)$"
 FILE = r"[Ss]ave (?:this|it) as `([^`]+)`.*\n\n```\w+\n([^`]*)```"
 API_EXAMPLE = r"^\| [^|]* \| `((?:node|raise|body|print)\b[^`]*)` \|"
-PARALLEL_COMMANDS = 8  # they spend most of their time waiting
+PARALLEL_COMMANDS = 8  # may exceed the core count, since the commands are mostly idle
 BUG_FLAGS = ("--unreplicated", "no-retry")  # a command with one of these is expected to fail
 
 
@@ -42,12 +42,13 @@ def run(folder: Path, command: str) -> tuple[int, str]:
     """Runs a README command, shortened to save time. Returns its exit status and output."""
     args, dashes, node_args = command.partition(" -- ")
     if args.startswith("test") and "--help" not in args and "no-retry" not in node_args:
-        args += " --time-limit 2"  # the last occurrence of a flag wins
+        args += " --time-limit 2"  # overrides any earlier --time-limit
     if "no-retry" in node_args or "--node-count 25" in args:  # too slow with real processes
         args += " --simulate --seed 1"
     if "lin-kv" in args and args.startswith("test"):
-        args += " --rate 100"  # so that some cas succeeds in the short run
-        if "--nemesis" in args:  # faults need a longer run for that
+        # The run is invalid unless at least one cas succeeds, so send more requests.
+        args += " --rate 100"
+        if "--nemesis" in args:  # with faults, it takes longer for a cas to succeed
             args += " --time-limit 20 --simulate --seed 1"
     argv = [sys.executable, "maelstrom", *shlex.split(args + dashes + node_args)]
     done = subprocess.run(
@@ -71,7 +72,8 @@ def test_the_commands_in_the_readmes_work(tmp_path: Path) -> None:
         runnable(folder / name, text)
     pages = re.sub(r" \\\n +", " ", FRONT_PAGE + MANUAL + NODES)
     commands = [" ".join(match) for match in re.findall(COMMAND, pages, re.MULTILINE)]
-    tests = [command for command in commands if "--bin echo/node" not in command]  # see the Go test
+    # Skip the command that needs a compiled Go node; test_the_go_example_works covers that node.
+    tests = [command for command in commands if "--bin echo/node" not in command]
     assert len(tests) >= 17
     with ThreadPoolExecutor(PARALLEL_COMMANDS) as pool:
         for command, (status, out) in zip(
@@ -84,7 +86,8 @@ def test_the_commands_in_the_readmes_work(tmp_path: Path) -> None:
 def test_the_front_page_quotes_map_apply() -> None:
     quote = re.findall(r"```python\n([^`]*)```", FRONT_PAGE)[0]
     source = iter(line.strip() for line in inspect.getsource(Map.apply).splitlines())
-    assert all(line.strip() in source for line in quote.splitlines())  # in the same order
+    # `source` is an iterator, so the quoted lines must appear in it in the same order.
+    assert all(line.strip() in source for line in quote.splitlines())
 
 
 def test_the_go_example_works(tmp_path: Path) -> None:
@@ -107,7 +110,10 @@ def test_the_javascript_example_works(tmp_path: Path) -> None:
 
 
 def test_the_examples_in_the_api_reference_work(tmp_path: Path) -> None:
-    """n1 runs every example, so those addressed to "n1" loop back. n2 counts the broadcasts."""
+    """n1 runs all the examples, so it receives the messages addressed to "n1" itself.
+
+    n2 only counts the broadcasts that reach it.
+    """
     lines = re.findall(API_EXAMPLE, NODES.partition("## The Raft")[0], re.MULTILINE)
     assert len(lines) == 8
     body = "".join(f"    {line}\n" for line in sorted(lines, key=lambda line: "raise" in line))
@@ -241,7 +247,7 @@ def test_a_checkout_with_autocrlf_keeps_unix_line_endings(tmp_path: Path) -> Non
 
 
 def test_the_first_real_maelstrom_found_gets_all_arguments(clone: Clone) -> None:
-    """The order is $MAELSTROM, the PATH, then .maelstrom/. The exit status is passed through."""
+    """The launcher tries $MAELSTROM, the PATH, then .maelstrom/, and passes on the exit status."""
     named = clone.put(clone.home / "elsewhere" / "m", "named")
     on_path = clone.put(clone.bin / "maelstrom", "on the PATH")
     clone.put(clone.installed, "installed")
@@ -259,7 +265,7 @@ def test_the_first_real_maelstrom_found_gets_all_arguments(clone: Clone) -> None
     assert clone.run(*args)[:2] == (2, f"installed {rest}")
 
 
-def test_the_workbench_runs_where_the_real_one_cannot(clone: Clone) -> None:
+def test_the_launcher_falls_back_to_the_workbench_and_prints_why(clone: Clone) -> None:
     def reason(*args: str, **environment: str) -> str:
         status, out, stderr = clone.run("test", *args, "--help", **environment)
         assert (status, out[:26]) == (0, "usage: maelstrom test -w W")
@@ -290,7 +296,7 @@ def test_check_always_runs_the_workbench(clone: Clone) -> None:
     assert (status, stderr) == (2, "") and out.startswith("nowhere\tunknown\t")
 
 
-def test_extension_flags_exclude_maelstroms_own() -> None:
+def test_extension_flags_lists_only_flags_that_the_real_maelstrom_lacks() -> None:
     assert {"--seed", "--simulate", "--strict", "-v", "--verbose"} <= EXTENSION_FLAGS
     assert EXTENSION_FLAGS.isdisjoint(["--rate", "--nemesis", "--log-stderr", "-w", "-h"])
 
@@ -361,7 +367,7 @@ LAYERS = [
 ]
 
 
-def test_imports_point_down_the_layers() -> None:
+def test_a_package_imports_only_from_lower_layers() -> None:
     """Also forbids cycles, imports of `run` from `explain`, and imports of test modules."""
     tests = ROOT / "tests"
     paths = {".".join(p.relative_to(tests).with_suffix("").parts): p for p in tests.rglob("*.py")}

@@ -32,7 +32,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # to find no
 from node import Message, Node
 
 INTERVAL = 0.1  # seconds between batches
-ACK_TIMEOUT = 2.0  # seconds; must exceed a round trip
+# Seconds to wait for an acknowledgement before resending. This must exceed the round-trip time.
+ACK_TIMEOUT = 2.0
 
 
 def main() -> None:
@@ -49,7 +50,8 @@ def main() -> None:
 
     @node.on("topology")
     def topology(msg: Message) -> None:
-        node.reply(msg, {"type": "topology_ok"})  # ignore the suggested topology
+        # The suggested topology is ignored, because all messages go through the hub.
+        node.reply(msg, {"type": "topology_ok"})
 
     @node.on("broadcast")
     def broadcast(msg: Message) -> None:

@@ -3,8 +3,9 @@
 
     ./maelstrom test -w g-counter --bin tests/nodes/counter.py --time-limit 10 --rate 50
 
-seq-kv may return stale values, but never one older than the caller's last state-changing write. So
-a node writes a unique value to a scratch key before it reads the counter.
+seq-kv may return stale values, but never one older than the caller's last state-changing write. To
+get an up-to-date value, a node therefore writes a random number to a scratch key before it reads
+the counter.
 
 Bugs:
     blind  updates the counter with a write instead of a cas, so concurrent adds are lost
@@ -21,7 +22,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # to find no
 from node import Message, Node, RPCError
 
 KEY = "sum"
-RETRY_TIMEOUT = 3.0  # seconds for which an add is retried; the client waits for 5
+# Seconds to keep retrying an add. This is less than the client's timeout of 5 s.
+RETRY_TIMEOUT = 3.0
 KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 20, 22  # error codes
 
 
@@ -40,7 +42,7 @@ def main() -> None:
         except RPCError as error:
             if error.code == KEY_DOES_NOT_EXIST:
                 return None
-            raise  # the client gets the error
+            raise  # node.py sends the error to the client
 
     @node.on("add", blocking=True)
     def add(msg: Message) -> None:

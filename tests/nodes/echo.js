@@ -5,7 +5,8 @@
 const waiting = new Map() // msg_id -> callback for the reply
 let me, nodes, last = 0
 
-const handlers = { // each returns the fields of its reply
+// Handlers by request type. A handler returns the fields to put in its reply.
+const handlers = {
   init: body => { me = body.node_id; nodes = body.node_ids },
   echo: body => ({ echo: body.echo }),
 }

@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # to find no
 
 from node import Message, Node, RPCError
 
-BUG_PERIOD = 5  # an enabled bug triggers on every fifth opportunity
+BUG_PERIOD = 5  # an enabled bug is triggered every fifth time that it could be
 KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 20, 22  # error codes
 
 

@@ -24,7 +24,7 @@ def main() -> None:
 
     def forward(msg: Message) -> None:
         def on_timeout() -> None:
-            node.reply(msg, RPCError.timeout(f"{service} did not answer in time").to_json())
+            node.reply(msg, RPCError.timeout(f"{service} did not reply in time").to_json())
 
         def relay(reply: Message) -> None:
             node.reply(msg, reply["body"])

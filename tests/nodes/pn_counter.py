@@ -3,7 +3,7 @@
 
     ./maelstrom test -w pn-counter --bin tests/nodes/pn_counter.py --time-limit 10 --rate 50
 
-Both totals only grow, so nodes merge by taking the maximum. This also serves g-counter.
+Both totals only grow, so nodes merge by taking the maximum. This node also passes g-counter.
 
 Bugs:
     twice     counts every fifth add twice
@@ -28,7 +28,7 @@ def main() -> None:
     """Runs the node. A command-line argument enables a bug."""
     node = Node()
     bugs = sys.argv[1:]
-    sums: dict[str, tuple[int, int]] = {}  # by node: added, subtracted
+    sums: dict[str, tuple[int, int]] = {}  # node id -> (total added, total subtracted)
     adds = count(1)
 
     @node.on("add")

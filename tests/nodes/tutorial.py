@@ -8,7 +8,8 @@ names it follows, and figure 2 of the Raft paper (raft.github.io/raft.pdf). Each
 one line here, with its section number in parentheses. Comments point out the tutorial's bugs.
 
 It needs at least two nodes, and does not survive crashes: a restarted node forgets its vote and its
-log. `raft.py` handles those, and is faster. `make why` shows what breaks without each rule.
+log. `raft.py` has neither limitation, and is faster. `make why` shows what breaks without each
+rule.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent / "../.."))  # to find no
 from node import Body, Message, Node, RPCError
 
 # Times in seconds
-ELECTION_TIMEOUT = 2.0  # a follower campaigns after one to two of these without a leader
+ELECTION_TIMEOUT = 2.0  # a follower campaigns if it hears from no leader for 1 to 2 times this long
 HEARTBEAT_INTERVAL = 1.0
 REPLICATION_INTERVAL = 0.05  # how often a leader sends new entries
 
@@ -68,7 +69,7 @@ class Raft:
 
         self.state = "follower"  # or "candidate", or "leader"
         self.term = 0  # the latest term that this node has seen
-        self.voted_for: str | None = None  # in the current term
+        self.voted_for: str | None = None  # the candidate it voted for in the current term
         self.leader: str | None = None  # the leader that this node is following
 
         # Entries are {"term": ..., "request": a client's message}. Indexes start at 1, as in the
@@ -76,7 +77,7 @@ class Raft:
         self.log: list[Body] = [{"term": 0, "request": None}]
         self.commit_index = 0  # the highest index known to be committed
         self.last_applied = 0  # the highest index applied to the state machine
-        self.replies: dict[tuple[str, int], Body] = {}  # cached, by sender and msg_id
+        self.replies: dict[tuple[str, int], Body] = {}  # cached replies, by (sender, msg_id)
 
         # Leader state, for each follower
         self.next_index: dict[str, int] = {}  # the next entry to send
@@ -100,14 +101,17 @@ class Raft:
     # Chapter 1: a key-value store
 
     def client_req(self, msg: Message) -> None:
-        """The leader appends a request to its log, and replies once it is applied (5.3).
+        """Handles a client's request.
 
-        Followers forward it to the leader. (In the paper, they redirect the client.)
+        The leader appends the request to its log, and replies after applying it (5.3). A follower
+        forwards the request to the leader. (In the paper, it redirects the client instead.)
         """
         if self.state == "leader":
             self.log.append({"term": self.term, "request": msg})  # replicate_log sends it soon
-        elif msg["src"] in self.node.node_ids:  # forwarded; may duplicate an entry in the log
-            raise RPCError.timeout("not a leader")  # so the error must be indefinite
+        elif msg["src"] in self.node.node_ids:
+            # Another node forwarded this request. The network may have duplicated it, and the first
+            # copy may already be in the log, so the error must be an indefinite one.
+            raise RPCError.timeout("not a leader")
         elif self.leader:
             self.node.rpc(self.leader, msg["body"], lambda res: self.node.reply(msg, res["body"]))
         else:
@@ -124,7 +128,10 @@ class Raft:
         self.step_down_deadline = self.node.now() + ELECTION_TIMEOUT
 
     def check_deadlines(self) -> None:
-        """Campaigns without a leader. A leader without replies steps down (not in figure 2)."""
+        """Starts an election if this node has not heard from a leader for too long.
+
+        A leader steps down if no follower has replied for too long. That rule is not in figure 2.
+        """
         if self.state != "leader" and self.node.now() > self.election_deadline:
             self.become_candidate()
         elif self.state == "leader" and self.node.now() > self.step_down_deadline:
@@ -141,8 +148,10 @@ class Raft:
             self.become_follower()  # even if it was the leader
 
     def become_follower(self) -> None:
-        # The tutorial always resets the deadline, so a candidate that cannot win delays the others.
-        if self.state == "leader":  # a leader's deadline expired long ago
+        # Leaders don't reset their election deadline, so a former leader's is stale. Followers and
+        # candidates keep their deadline. The tutorial resets it for them too, which lets a
+        # candidate that cannot win keep postponing everyone else's campaign.
+        if self.state == "leader":
             self.reset_election_deadline()
         self.state, self.leader = "follower", None
         self.node.log(f"Became follower for term {self.term}")
@@ -157,13 +166,14 @@ class Raft:
         self.request_votes()
 
     def become_leader(self) -> None:
-        """Becomes leader, without knowing yet how much of its log the followers have (5.3)."""
+        """Becomes leader, and initializes each follower's next and match index (5.3)."""
         self.state = "leader"
         self.next_index = {id: self.last_log_index + 1 for id in self.node.other_node_ids}
         self.match_index = {id: 0 for id in self.node.other_node_ids}
         self.reset_step_down_deadline()
         self.node.log(f"Became leader for term {self.term}")
-        self.replicate_log(force=True)  # so that the others do not campaign (5.2)
+        # Send heartbeats at once, so that the other nodes do not start an election (5.2).
+        self.replicate_log(force=True)
 
     def request_votes(self) -> None:
         """Requests votes from all peers, and becomes leader if a majority grants them."""
@@ -210,8 +220,11 @@ class Raft:
     # Chapter 3: replication
 
     def replicate_log(self, force: bool) -> None:
-        """On the leader, sends followers their missing entries. `force` also sends heartbeats."""
-        # While one follower is missing entries, the tutorial's leader sends the others no
+        """If this node is the leader, sends each follower the entries that it is missing.
+
+        With `force`, followers that are up to date get an empty message as a heartbeat.
+        """
+        # The tutorial has a bug here: while one follower is missing entries, the others get no
         # heartbeats, which triggers needless elections.
         if self.state == "leader":
             for node_id in self.node.other_node_ids:
@@ -233,7 +246,9 @@ class Raft:
                 self.match_index[node_id] = max(self.match_index[node_id], match_index)
                 self.next_index[node_id] = self.match_index[node_id] + 1
                 self.advance_commit_index()
-            else:  # Back up one entry (5.3). `-= 1` would overshoot on duplicate rejections.
+            else:
+                # Retry from one entry earlier (5.3). The tutorial uses `-= 1`, which goes back too
+                # far if several requests for the same index are rejected.
                 self.next_index[node_id] = next_index - 1
 
         self.node.rpc(
@@ -252,7 +267,7 @@ class Raft:
         )
 
     def on_append_entries(self, msg: Message) -> None:
-        """Handles entries from a leader. A heartbeat has none."""
+        """Handles a leader's append_entries request, which is a heartbeat if it has no entries."""
         self.maybe_step_down(msg["body"]["term"])
         success = self.accept_entries(msg["body"])
         res = {"type": "append_entries_res", "term": self.term, "success": success}
@@ -262,7 +277,8 @@ class Raft:
         """Brings this log in line with the leader's, following the five steps in figure 2."""
         if body["term"] < self.term:
             return False  # 1. Reject a stale term (5.1).
-        # A candidate also yields to the leader of its own term (5.2). The tutorial omits this.
+        # A candidate that hears from the leader of its own term becomes a follower (5.2). The
+        # tutorial omits this rule.
         self.state, self.leader = "follower", body["leader_id"]
         self.reset_election_deadline()
 
@@ -270,8 +286,8 @@ class Raft:
         if previous > self.last_log_index or self.log[previous]["term"] != body["prev_log_term"]:
             return False  # 2. Reject if the preceding entry does not match (5.3).
 
-        # The tutorial deletes everything after `previous`. If the message was delayed, that
-        # includes entries that this node has acknowledged in the meantime.
+        # Delete entries only on a conflict. The tutorial deletes everything after `previous`, so a
+        # delayed message can delete entries that this node has acknowledged in the meantime.
         for index, entry in enumerate(body["entries"], previous + 1):
             if index <= self.last_log_index and self.log[index]["term"] != entry["term"]:
                 del self.log[index:]  # 3. Delete a conflicting entry and all that follow (5.3).
@@ -300,7 +316,8 @@ class Raft:
             self.last_applied += 1
             request = self.log[self.last_applied]["request"]
             id = request["src"], request["body"]["msg_id"]
-            if id not in self.replies:  # A retry only gets the cached reply (8).
+            # A retried request is not applied again; it gets the cached reply (8).
+            if id not in self.replies:
                 self.replies[id] = self.state_machine.apply(request["body"])
             if self.state == "leader":
                 self.node.reply(request, self.replies[id])

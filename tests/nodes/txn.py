@@ -6,12 +6,13 @@
 
 Each version of a key carries the Lamport time of its transaction, and the last writer wins. The
 cluster is therefore totally available, and its registers are read committed. A single node is
-strictly serializable, and also passes txn-list-append; several nodes would lose appends.
+strictly serializable, and also passes txn-list-append. A larger cluster fails that workload,
+because concurrent appends to the same key overwrite each other.
 
-Bugs, which affect every fifth transaction:
-    dirty  reports that it aborted, but keeps its writes
-    lost   reports that it committed, but discards its writes
-    stale  serves it from an old copy of the data, if it is read-only
+Bugs (each affects every fifth transaction):
+    dirty  reports the transaction as aborted, but keeps its writes
+    lost   reports the transaction as committed, but discards its writes
+    stale  serves a read-only transaction from an old copy of the data
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ Versions = dict[str, list[Any]]  # key as JSON text -> [Lamport time, node id, v
 
 
 class Transactions:
-    """A node and its replica."""
+    """A node that executes transactions on its own copy of the data."""
 
     def __init__(self, bug: str) -> None:
         self.bug = bug
@@ -80,7 +81,8 @@ def execute(txn: list[list[Any]], versions: Versions) -> tuple[list[list[Any]], 
     done: list[list[Any]] = []
     writes: dict[str, Any] = {}
     for f, key, argument in txn:
-        name = json.dumps(key, sort_keys=True)  # keys may be unhashable
+        # A key may be any JSON value, including an unhashable one, so use its JSON text.
+        name = json.dumps(key, sort_keys=True)
         value = writes[name] if name in writes else versions.get(name, [0, "", None])[2]
         if f == "append":
             writes[name] = [*(value or []), argument]

@@ -13,9 +13,9 @@ from workbench.workloads import check_history
 
 
 def history(text: str) -> list[Op]:
-    """Parses lines such as `0 invoke read nil`, 1 ms apart. All reads are final reads.
+    """Parses lines such as `0 invoke read nil` into events that are 1 ms apart.
 
-    An error code may follow the value.
+    An error code may follow the value. Every read is marked as a final read (`:final? true`).
     """
     ops = []
     for index, line in enumerate(text.strip().splitlines()):

@@ -3,8 +3,8 @@
 
     ./maelstrom test -w g-set --bin chatter.py -- g_set.py no-merge
 
-None of this traffic can cause a failure, so a diagnostic that mentions one of the MARKERS, which
-occur in no other message, is a false positive.
+The words in MARKERS appear only in this traffic. Since it cannot cause a failure, any diagnostic
+that mentions one of them is a false positive.
 """
 
 from __future__ import annotations

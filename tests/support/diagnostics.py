@@ -1,4 +1,7 @@
-"""An example of every diagnostic. Where it is cheap, the code under test produces the finding."""
+"""An example finding for every diagnostic.
+
+Where that is easy, the real checker or validator produces it. The others are written by hand.
+"""
 
 from __future__ import annotations
 
@@ -163,7 +166,7 @@ FINDINGS = [
 
 
 def examples() -> Iterator[tuple[Finding, Record]]:
-    """Yields findings with their records. The histories of lin-kv have client ids, as in a run."""
+    """Yields each example finding, along with the record that is needed to render it."""
     for workload, group in anomalies.EXAMPLES.items():
         for each in group:
             record = record_of(anomalies.history(each.text), has_clients=workload == "lin-kv")

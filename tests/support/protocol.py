@@ -19,7 +19,10 @@ def message(dest: str = "n1", **fields: Any) -> bytes:
 
 
 def validate(line: bytes, node: str = "n0") -> Finding:
-    """Returns the finding for a line of output. n1 was paused, and c0 to c2 have disconnected."""
+    """Validates a line of a node's output, and returns the resulting finding.
+
+    In the assumed run, n1 has been paused at some point, and clients c0 to c2 have disconnected.
+    """
     record = Record(Options(bin=Path(), node_count=2, concurrency=1, seed=1), Path())
     network = Network(record.options, lambda *_: None)
     for name in record.options.node_ids:

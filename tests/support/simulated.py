@@ -33,7 +33,7 @@ def echo(msg):
 
 
 def simulate(folder: Path, program: Path | str, args: str) -> Record:
-    """Runs a test with these arguments, without checking it. The default is a single node.
+    """Simulates a test, on one node by default, and returns its record without a verdict.
 
     `program` is either a path, or source code to insert between `node = Node()` and `node.main()`.
     """
@@ -52,7 +52,7 @@ def ends(run: Record) -> list[Op]:
 
 
 def problems(run: Record) -> list[Finding]:
-    """Returns the protocol violation or the abort that stopped a run, if any."""
+    """Returns the findings that stopped a run early, such as a protocol violation or a crash."""
     return _renderable([*filter(None, [run.metadata.violation, run.metadata.abort])], run)
 
 

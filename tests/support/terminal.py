@@ -12,7 +12,8 @@ from typing import IO
 from support import ROOT
 
 ENVIRONMENT = {**os.environ, "MAELSTROM": "workbench"}
-ENVIRONMENT.pop("PYTHONUNBUFFERED", None)  # buffered output is harder: the last flush can fail
+# Keep stdout buffered, as it is for users, so that the tests cover a failure of the final flush.
+ENVIRONMENT.pop("PYTHONUNBUFFERED", None)
 ENVIRONMENT.pop("PYTHONDONTWRITEBYTECODE", None)  # avoid recompiling for every command
 
 
@@ -25,7 +26,8 @@ def maelstrom(
 ) -> tuple[int, str, list[str]]:
     """Runs a command in `folder`. `prepare` runs in the child process before the command starts.
 
-    Returns the exit status, stdout, and the lines of stderr other than the launcher's note.
+    Returns the exit status, stdout, and the lines of stderr. The launcher's "running the
+    workbench" line is left out.
     """
     done = subprocess.run(
         [sys.executable, str(ROOT / "maelstrom"), *args],

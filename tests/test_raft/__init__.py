@@ -1,4 +1,4 @@
-"""Tests for raft.py. The fixtures live in tools/cluster.py, and are re-exported for scripts."""
+"""Tests for raft.py. This package re-exports the main fixtures from tools/cluster.py."""
 
 from tools.cluster import READ, Single, write
 from tools.cluster import RaftCluster as Cluster

@@ -1,4 +1,4 @@
-"""The seven guarantees in raft.py's docstring. Each test's name begins with its guarantee."""
+"""Tests for the seven guarantees in raft.py's docstring. Each name starts with the guarantee."""
 
 from __future__ import annotations
 
@@ -88,7 +88,8 @@ def test_retries_and_pipelining_are_safe_at_any_node(body: Body, tmp_path: Path)
     cluster = started(folder=tmp_path)
     cluster.ask("n0", write(0))
     original = cluster.ask("n0", body)
-    assert cluster.ask("n1", body) == original  # n1 has not applied the original yet
+    # n1 has not applied the original request yet, so it forwards the retry to the leader.
+    assert cluster.ask("n1", body) == original
     cluster.ask("n0", write(5))
     cluster.start(*cluster.ids)
     reordered = dict(reversed(body.items()))
@@ -123,7 +124,7 @@ def test_retries_and_pipelining_are_safe_after_eviction(
     cluster.mail.append(late)
     cluster.advance(1)
     assert cluster.values() == [9, 9, 9]
-    assert [message["body"]["code"] for message in cluster.inbox] == [0]  # indefinite
+    assert [message["body"]["code"] for message in cluster.inbox] == [0]  # an indefinite error
 
 
 def test_retries_and_pipelining_are_safe_if_a_retry_arrives_just_before_eviction(
@@ -135,13 +136,17 @@ def test_retries_and_pipelining_are_safe_if_a_retry_arrives_just_before_eviction
         cluster.ask("n0", earlier)
     cluster.advance(1)
     cluster.request("n1", body)
-    cluster.request("n0", write(3))  # evicts the original before a forwarded retry would arrive
+    # This write evicts the original reply on the leader, so n1 must reply from its own cache.
+    cluster.request("n0", write(3))
     cluster.advance(1)
     assert cluster.answer(1000) == WRITE_OK and cluster.values() == [3, 3, 3]
 
 
 def test_retries_and_pipelining_are_safe_in_a_reused_data_dir(tmp_path: Path) -> None:
-    """Reusing a msg_id for another operation is not a retry. Replayed entries send no reply."""
+    """After a restart, a different request with an old msg_id is not mistaken for a retry.
+
+    Replaying the log must not resend the old request's reply either.
+    """
     cluster = started(folder=tmp_path)
     cluster.ask("n0", {**write("old"), "msg_id": 1000})
     cluster.start(*cluster.ids)
@@ -188,7 +193,7 @@ def test_values_compare_as_json_as_keys_and_in_snapshots(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("lease_reads", [False, True])
 def test_safety_does_not_depend_on_clocks(lease_reads: bool) -> None:
-    """The leader is cut off and its clock stops. Only --lease-reads then serves a stale read."""
+    """A leader that is cut off and whose clock stops serves a stale read only with leases."""
     cluster = RaftCluster(lease_reads=lease_reads)
     cluster.ask("n0", write("old"))
     cluster.cut("n0")
@@ -248,7 +253,7 @@ def damaged(intact: Path, name: str, damage: Callable[[bytearray, int], None], r
 
 
 def files_in(folder: Path) -> dict[str, bytes]:
-    """Returns a node's files, without the index that SQLite rebuilds from the write-ahead log."""
+    """Returns the contents of a folder's files, except the -shm files, which SQLite rebuilds."""
     return {path.name: path.read_bytes() for path in folder.iterdir() if path.suffix != ".db-shm"}
 
 
@@ -275,7 +280,9 @@ def test_damage_is_detected_by_a_single_node(
             cluster.advance(3)
             assert contents(cluster) == [WRITES]
             cluster.close("n0")
-    assert detections or suffix == "db"  # the write-ahead log replaces most pages of the database
+    # Damage to the .db file may be harmless, because the write-ahead log supersedes most of its
+    # pages.
+    assert detections or suffix == "db"
 
 
 @pytest.mark.parametrize("table", ["state", "entry", "chunk"])
@@ -355,7 +362,8 @@ def test_a_node_that_lost_its_state_repairs_itself(
     assert cluster.values() == [7, 7, 7]
     cluster.cut("n2")
     cluster.advance(2)
-    assert cluster.ask(victim, write(8)) == WRITE_OK  # the victim is part of this majority
+    # With n2 cut off, this write can commit only if the repaired node acknowledges it.
+    assert cluster.ask(victim, write(8)) == WRITE_OK
 
 
 def test_a_node_that_lost_its_state_repairs_itself_after_damage(tmp_path: Path) -> None:
@@ -387,7 +395,7 @@ def test_a_node_that_lost_its_state_repairs_itself_only_from_enough_peers(
         cluster.advance(10)
         assert [cluster.ask(node_id, READ)["code"] for node_id in cluster.ids] == [11, 11, 11]
         assert "too few nodes have this cluster's state" in cluster.log_of("n1")
-        cluster.start(*cluster.ids)  # they must remember the loss across a restart
+        cluster.start(*cluster.ids)  # the nodes must still refuse to serve after a restart
 
 
 # 7. Snapshots do not stall the node

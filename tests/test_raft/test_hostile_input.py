@@ -26,7 +26,7 @@ def nested(levels: int) -> Any:
     return value
 
 
-# A request's fields as JSON -> a regex for the text of its error
+# Invalid requests. Each key is the JSON fields of a body, and its value a regex for the error text.
 REQUESTS = {
     '"type": "read"': MISSING.format("key"),
     '"type": "write", "key": 1': MISSING.format("value"),

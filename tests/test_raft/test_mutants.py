@@ -1,4 +1,4 @@
-"""Each safety rule in tools/why/rules.py holds in our Rafts, and its mutant fails without it."""
+"""Runs each scenario in tools/why/rules.py, which must pass with its rule and fail without it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ def test_the_scenario_passes_on_the_original_and_fails_on_the_mutant(
     mutant = rule.run(tmp_path / "mutant", program, mutate=True)
     found = violations(mutant)
     assert found
-    if program is rule.program:  # the page describes this run
+    # The rule's page shows this program, so the run must match what the page claims.
+    if program is rule.program:
         assert (found[0], found[-1]) == (rule.violates, Invariant.LINEARIZABILITY)
         assert mutant.last_read == rule.bad_read
 
@@ -37,7 +38,7 @@ def test_the_scenario_passes_on_the_original_and_fails_on_the_mutant(
 def test_each_rule_has_a_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pages, "FOLDER", tmp_path)
     pages.main()
-    assert len([*tmp_path.iterdir()]) == len(RULES) + 1  # the slugs are distinct
+    assert len([*tmp_path.iterdir()]) == len(RULES) + 1  # one page per rule, plus the index
     text = (tmp_path / "leader-stickiness.html").read_text("utf-8")
     assert "n2 refused to vote for n3: leader stickiness is still in effect" in text
     assert "The client found no x, but x=1 had been acknowledged" in text

@@ -85,7 +85,7 @@ def test_5_2_a_server_remains_a_follower_while_it_receives_heartbeats() -> None:
 
 
 def test_5_2_granting_a_vote_resets_the_election_deadline() -> None:
-    """This holds even for a pre-candidate whose deadline is about to pass."""
+    """The voter here is a pre-candidate whose election deadline is about to pass."""
     node = Single("n1")
     node.hear("n2", "append_entries", term=1, election_timeout=1.0)
     node.until(lambda: node.raft.role == "pre-candidate")
@@ -142,7 +142,8 @@ def test_5_2_a_candidate_that_does_not_win_starts_a_new_election() -> None:
 def test_5_2_a_suspended_candidate_does_not_mistake_the_pause_for_latency() -> None:
     node = Single()
     node.hear("n1", "request_vote_res", pre_vote=True)
-    sent, node.time = node.time, node.time + 5  # without running timers
+    # Jump the clock without running any timers, as if the process had been suspended.
+    sent, node.time = node.time, node.time + 5
     node.hear("n1", "request_vote_res", sent_at=sent)
     assert node.raft.election_timeout == 0.3
 
@@ -211,7 +212,7 @@ def test_5_3_figure_7_followers_converge_on_the_new_leaders_log() -> None:
 
 
 def test_5_3_a_rejection_reports_the_followers_commit_index() -> None:
-    """The leader can resume there, instead of resending its whole log or a snapshot."""
+    """The leader can then resume from that index, instead of sending its log or a snapshot."""
     node = Single("n1")
     node.hear("n0", "append_entries", term=1, entries=entries(1, 1, 1), leader_commit=2)
     reply = node.hear("n0", "append_entries", prev_log_index=9, prev_log_term=1)
@@ -232,7 +233,7 @@ def test_5_3_several_rejections_cause_only_one_retransmission() -> None:
 
 
 def test_5_3_a_batch_ends_with_the_entry_that_reaches_the_size_limit() -> None:
-    """Truncated entries do not count toward the limit."""
+    """Entries that were deleted from the log in an earlier term do not count toward the limit."""
     node, large = Single(), write("x" * 90_000)
     node.hear("n1", "append_entries", term=1, entries=3 * [Entry(1, request(large))])
     node.hear("n2", "append_entries", term=2, entries=entries(2))
@@ -244,7 +245,7 @@ def test_5_3_a_batch_ends_with_the_entry_that_reaches_the_size_limit() -> None:
 
 
 def test_5_3_an_unacknowledged_entry_is_sent_at_most_twice() -> None:
-    """One lost message then causes no delay, and a dead follower costs little bandwidth."""
+    """Sending twice masks a single lost message, and stopping there saves bandwidth."""
     node = Single()
     node.elect("n1")
     node.hear("n1", "append_entries_res", match_index=1)
@@ -273,7 +274,7 @@ def test_5_3_an_acknowledged_entry_is_not_resent() -> None:
 
 
 def test_5_3_a_high_latency_follower_gets_all_entries() -> None:
-    """Its replies take longer than an election timeout, but cause no extra retransmissions."""
+    """n2's replies take longer than an election timeout, but cause no extra retransmissions."""
     node = Single()
     node.elect("n1")
     for value in range(20):
@@ -378,7 +379,8 @@ def test_5_5_committed_writes_survive_a_restart_of_all_nodes(tmp_path: Path) -> 
     cluster = RaftCluster(folder=tmp_path)
     cluster.ask("n0", write(7))
     cluster.start(*cluster.ids)
-    assert cluster.values() == [None, None, None]  # the commit index is not persisted
+    # The commit index is not persisted, so the nodes apply nothing until there is a new leader.
+    assert cluster.values() == [None, None, None]
     cluster.until(cluster.leader)
     assert cluster.ask("n1", READ) == {"type": "read_ok", "value": 7}
 
@@ -401,7 +403,7 @@ def test_5_6_the_election_timeout_is_longer_than_a_round_trip() -> None:
     assert node.raft.election_timeout == 10
 
 
-def test_5_6_a_fast_reply_also_moves_up_the_current_deadline() -> None:
+def test_5_6_a_fast_reply_shortens_the_timeout_and_the_pending_election_deadline() -> None:
     node = Single()
     node.hear("n1", "request_vote_res", pre_vote=True, granted=False)
     assert node.raft.election_timeout == 0.3 and node.raft.election_deadline <= 0.6
@@ -660,7 +662,8 @@ def test_every_operation_is_applied_under_the_nodes_lock(
     node = world.add("n0", lambda node: node)
     node.lock = lock
     server = make(node)
-    node.lock = nullcontext()  # the turn no longer takes the lock, so the server must
+    # Stop node.py from taking the lock, to check that the server takes it itself.
+    node.lock = nullcontext()
     world.init()
     before = server.state_machine
     assert world.call("n0", write(7)) == {"type": "write_ok"}
@@ -680,7 +683,7 @@ def small_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("body", [write(7), READ], ids=["writes", "reads"])
 def test_an_overloaded_leader_rejects_requests_and_reports_its_backlog(body: Body) -> None:
     node = Single()
-    node.elect("n1")  # its no-op counts toward the backlog
+    node.elect("n1")  # the new leader's no-op takes one of the three backlog slots
     replies = [node.answer(node.request("n0", body)) for _ in range(3)]
     assert [reply and reply["code"] for reply in replies] == [None, None, 11]
     node.advance(0.2)
@@ -761,9 +764,10 @@ def test_6_4_a_follower_that_forwards_a_read_counts_toward_the_majority(
 
 
 def test_6_4_a_reply_to_a_message_from_an_earlier_term_grants_no_lease() -> None:
-    """The follower rejected that message, so its leader stickiness was not renewed.
+    """A follower rejects a message from an earlier term, so it makes no promise not to vote.
 
-    If the leader's machine has rebooted since, its clock was reset, and the message can look new.
+    The message's timestamp can still look recent, if the leader's machine has rebooted since and
+    its clock was reset.
     """
     node = Single()
     node.elect("n1")
@@ -845,7 +849,11 @@ def test_9_6_a_pre_vote_is_not_binding() -> None:
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("links", ["01 12", "02 12", "04 14", "04 14 24 34", "03 31 12 24"])
 def test_9_6_a_majority_connected_through_one_node_elects_a_leader(links: str, seed: int) -> None:
-    """In some of these topologies only the hub can win, while the others keep campaigning."""
+    """`links` lists the pairs of nodes that can communicate: "04" connects n0 and n4.
+
+    In some of these topologies, only one node can reach a majority. It must win even though the
+    others keep campaigning.
+    """
     cluster = RaftCluster(3 if links == "01 12" else 5, seed=seed)
     pairs = [{f"n{number}" for number in pair} for pair in links.split()]
     cluster.lost = lambda message: {message["src"], message["dest"]} not in pairs

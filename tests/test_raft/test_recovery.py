@@ -1,4 +1,7 @@
-"""The recovery protocol, by the steps in `Recovery`'s docstring, including a new cluster."""
+"""Tests for how a node without state rejoins its cluster, or starts a new one.
+
+The number in each test's name refers to a step in the docstring of `raft.Recovery`.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ NO_CLUSTER = [0, False]
 
 
 def wiped(size: int = 3, folder: Path | None = None) -> Single:
-    """Returns a blank n1 that has learned from a leader's heartbeat that it lost its state."""
+    """Returns a node n1 that has no state, but has seen a heartbeat from an existing cluster."""
     node = Single("n1", size, folder, is_blank=True)
     node.hear("n0", "append_entries", term=3)
     return node
@@ -26,7 +29,7 @@ def finish_first_round(node: Single, term: int = 0) -> Single:
 
 
 def recovered(folder: Path | None = None) -> Single:
-    """Returns n1 after its peers have replied. The best log ends at index 2, in term 3."""
+    """Returns n1 after recovery. The most up-to-date log of its peers ends at index 2, term 3."""
     node = finish_first_round(wiped(folder=folder))
     node.hear("n0", "probe_res", term=3, position=[3, 2])
     node.hear("n2", "probe_res", term=4, position=[2, 9])
@@ -80,7 +83,8 @@ def test_1_only_the_first_node_sends_at_startup() -> None:
 
 def test_2_a_recovering_node_does_not_vote_campaign_acknowledge_or_forward() -> None:
     node = wiped()
-    node.hear("n2", "probe_res", term=0, has_state=False, cluster=NO_CLUSTER)  # a blank majority
+    # n2 has no state either, so n1 and n2 together could be mistaken for a new cluster.
+    node.hear("n2", "probe_res", term=0, has_state=False, cluster=NO_CLUSTER)
     node.request("n1", READ)
     for pre_vote in (True, False):
         grants_vote(node, 4, (9, 9), pre_vote=pre_vote)
@@ -89,7 +93,7 @@ def test_2_a_recovering_node_does_not_vote_campaign_acknowledge_or_forward() -> 
 
 
 def test_2_a_blank_node_does_not_vote_for_a_peer_that_has_state() -> None:
-    """n2 has a term but an empty log. n0 and n1 may have committed entries before n1's wipe."""
+    """n2 has a term but an empty log, so it may lack entries that n1 had before being wiped."""
     node = Single("n1", is_blank=True)
     node.hear("n2", "probe_res", term=1, cluster=NO_CLUSTER)
     grants_vote(node, 2, (0, 0))
@@ -118,7 +122,9 @@ def test_2_a_new_cluster_starts_with_a_bare_majority() -> None:
 
 
 @pytest.mark.parametrize("successor_fails", [False, True])
-def test_2_a_first_leader_that_never_committed_has_lost_nothing(successor_fails: bool) -> None:
+def test_2_a_first_leader_that_never_committed_rejoins_without_recovery(
+    successor_fails: bool,
+) -> None:
     cluster = RaftCluster()
     while not cluster.leader():
         cluster.step()
@@ -135,7 +141,7 @@ def test_2_a_first_leader_that_never_committed_has_lost_nothing(successor_fails:
 
 
 @pytest.mark.parametrize("type", ["request_vote", "append_entries"])
-def test_2_a_committed_node_ignores_requests_from_another_uncommitted_log(type: str) -> None:
+def test_2_a_node_with_a_committed_cluster_id_ignores_requests_with_another_id(type: str) -> None:
     node = Single("n1")
     node.hear("n0", "append_entries", term=1, entries=entries(1))
     node.advance(0.3)
@@ -143,7 +149,7 @@ def test_2_a_committed_node_ignores_requests_from_another_uncommitted_log(type: 
     assert (node.raft.term, terms(node.raft)) == (1, [1])
 
 
-def test_2_an_uncommitted_log_is_discarded_for_another_first_leader() -> None:
+def test_2_an_uncommitted_log_is_discarded_if_the_leader_has_another_cluster_id() -> None:
     node = Single("n1")
     node.hear("n0", "append_entries", term=1, entries=entries(1), cluster=[5, False])
     reply = node.hear(
@@ -156,7 +162,11 @@ def test_2_an_uncommitted_log_is_discarded_for_another_first_leader() -> None:
 
 
 def test_3_only_replies_to_a_second_round_show_what_is_committed() -> None:
-    """In the first round, a leader can still commit with an old ack, and then be wiped too."""
+    """The replies to the first round of probes may be out of date.
+
+    After replying, a leader can still commit an entry by counting an acknowledgement that this node
+    sent before it was wiped.
+    """
     node = wiped()
     first_nonce = node.raft.nonce
     finish_first_round(node, term=9)
@@ -201,21 +211,24 @@ def test_3_a_peer_with_another_clusters_log_does_not_count() -> None:
     node.hear("n0", "probe_res", term=3)
     node.hear("n2", "probe_res", term=3, cluster=[99, True])
     assert node.raft.recovery
-    node.hear("n2", "probe_res", term=3, cluster=[99, False])  # from a first leader that failed
+    # An uncommitted cluster id is no conflict: it comes from a first leader that never committed.
+    node.hear("n2", "probe_res", term=3, cluster=[99, False])
     assert not node.raft.recovery
 
 
-# Step 4: assume the worst
+# Step 4: the node allows for any vote or entry that it may have forgotten
 
 
-def test_4_the_node_adopts_the_highest_term_with_its_vote_spent() -> None:
+def test_4_the_node_adopts_the_highest_term_and_does_not_vote_in_it() -> None:
     node = recovered()
     assert not grants_vote(node, 4, (9, 9)) and grants_vote(node, 5, (9, 9))
     assert not node.hear("n0", "append_entries", term=3)["success"]
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_4_the_node_votes_as_if_it_had_the_best_log(restarts: bool, tmp_path: Path) -> None:
+def test_4_the_node_votes_as_if_it_had_the_most_up_to_date_log(
+    restarts: bool, tmp_path: Path
+) -> None:
     node = recovered(tmp_path)
     if restarts:
         node.start("n1")

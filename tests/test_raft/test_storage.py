@@ -115,14 +115,15 @@ TURNS = [
     ("n0", append(2, (4, 1))),
     *(("n0", chunk) for chunk in snapshot(2, 5, {"k0": 8, "k9": 9})),
     ("n0", append(2, (5, 2), 10, 11, 12)),
-    ("n2", append(3, (6, 2), 13)),  # replaces 11 and 12
+    ("n2", append(3, (6, 2), 13)),  # overwrites the entries that write 11 and 12
     *(("n2", chunk) for chunk in snapshot(3, 9, {"k0": 20, "k1": 21, "k2": 22})),
-    *(("n2", chunk) for chunk in snapshot(3, 12, {"k0": 30})),  # reuses the first snapshot's rows
+    # Storage alternates between two sets of rows, so this third snapshot overwrites the first.
+    *(("n2", chunk) for chunk in snapshot(3, 12, {"k0": 30})),
 ]
 
 
 def take_turns(folder: Path, before: Callable[[str], object]) -> Iterator[PersistentNode]:
-    """Yields a node after its start, and after each turn."""
+    """Starts a node and delivers the messages in TURNS. Yields it at the start and after each."""
     yield (node := PersistentNode(folder, before))
     for src, message in TURNS:
         hear(node, src, message)
@@ -130,7 +131,7 @@ def take_turns(folder: Path, before: Callable[[str], object]) -> Iterator[Persis
 
 
 def test_a_node_killed_at_any_sql_statement_keeps_what_it_acknowledged(tmp_path: Path) -> None:
-    """The interrupted turn is atomic, even in the middle of a snapshot."""
+    """The node restarts with its state from just before or just after the interrupted message."""
     statements: list[str] = []
     states = [node.state() for node in take_turns(tmp_path / "data", statements.append)]
     assert states[-1] == (3, None, (3, 12), {"k0": 30})
@@ -151,13 +152,13 @@ def test_a_restarted_node_keeps_its_vote(tmp_path: Path) -> None:
     node = PersistentNode(tmp_path / "data")
     assert hear(node, "n2", vote(5))["granted"]
     node = node.restarted()
-    node.time += 10  # past leader stickiness
+    node.time += 10  # wait until leader stickiness has expired
     assert not hear(node, "n0", vote(5))["granted"]
     assert hear(node, "n2", vote(5))["granted"]
 
 
 def test_a_node_can_save_its_state_from_any_thread(tmp_path: Path) -> None:
-    """Timers run on their own thread."""
+    """Timers run on their own thread, and SQLite by default rejects calls from other threads."""
     node = PersistentNode(tmp_path / "data")
     thread = Thread(target=hear, args=[node, "n2", vote(5)])
     thread.start()

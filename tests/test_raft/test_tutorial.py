@@ -1,4 +1,7 @@
-"""Where tutorial.py departs from Maelstrom's tutorial. test_mutants.py covers its safety rules."""
+"""Tests for the ways in which tutorial.py differs from Maelstrom's tutorial.
+
+test_mutants.py covers its safety rules.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ def test_denying_a_vote_does_not_reset_the_election_deadline() -> None:
     scenario = Scenario()
     scenario.play("cut n3, write n1, heal, cut n1")
     deadline = scenario.rafts["n2"].election_deadline
-    scenario.campaign("n3")  # its log is behind
+    scenario.campaign("n3")  # n2 denies the vote, because n3's log is behind
     assert (scenario.rafts["n2"].term, scenario.rafts["n2"].election_deadline) == (2, deadline)
 
 
@@ -25,7 +28,7 @@ def test_a_retried_request_gets_the_cached_reply_and_has_no_effect() -> None:
 
 
 def test_a_deposed_leader_rejects_forwarded_requests_with_an_indefinite_error() -> None:
-    """The request may be a duplicate of one that is already in the log."""
+    """A definite error would be wrong, since a copy of the request may already be in the log."""
     scenario = Scenario()
     scenario.play("elect n2")
     scenario.request("n1", WRITE, "n3")

@@ -1,4 +1,4 @@
-"""Tests for `make soak`, which run it as a subprocess."""
+"""Tests for `make soak`. Each runs it as a subprocess."""
 
 from __future__ import annotations
 

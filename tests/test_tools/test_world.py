@@ -129,7 +129,8 @@ def test_a_livelock_fails_the_test_instead_of_hanging(
     bug: str, turn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(world_module, "MAX_TURNS", 100)
-    cluster("g_set.py").advance(60)  # the limit applies only while the clock stands still
+    # A healthy cluster may exceed the limit in total, since the count resets as the clock advances.
+    cluster("g_set.py").advance(60)
     world = echo(tmp_path, bug)
     world.request("n0", {"type": "flood"})
     with pytest.raises(AssertionError, match=f"100 turns without the clock advancing.*{turn}"):

@@ -1,1 +1,1 @@
-"""Tests of the workbench, in the same layout."""
+"""Tests for tests/workbench. The folders mirror its packages."""

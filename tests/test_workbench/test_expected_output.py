@@ -2,7 +2,7 @@
 
 After an intended change, run `make expected` and review the diff. Each case has two files:
 NAME.edn.gz is its history, and NAME.txt has its verdict on the first line, then its output.
-diagnostics.txt shows every diagnostic, and the text of the checkers' files.
+diagnostics.txt has an example of every diagnostic, and of the files that the checkers write.
 """
 
 from __future__ import annotations
@@ -71,7 +71,8 @@ def test_a_seeded_run_matches_its_recording(
     history_file, text_file = EXPECTED / f"{name}.edn.gz", EXPECTED / f"{name}.txt"
     if os.environ.get("UPDATE_EXPECTED"):
         text_file.write_text(text, "utf-8")
-        # Compression differs between versions of zlib, so leave an unchanged history alone.
+        # The compressed bytes depend on the zlib version, so rewrite the file only if the history
+        # changed.
         if not history_file.exists() or gzip.decompress(history_file.read_bytes()) != events:
             history_file.write_bytes(gzip.compress(events, mtime=0))
     assert events.splitlines() == gzip.decompress(history_file.read_bytes()).splitlines()

@@ -3,7 +3,7 @@
 Nodes run as real processes. Clients run in a closed loop, with one request in flight each: half of
 the requests are reads, a third cas, and a sixth writes. The clients and the network share one
 Python thread, which may be the bottleneck, so use the numbers for comparisons only. `--against REV`
-alternates between the binary and another commit's raft.py, so that background load affects both.
+compares with another commit's raft.py. The two take turns, so background load affects both alike.
 """
 
 from __future__ import annotations
@@ -34,8 +34,10 @@ from tools.cluster import RaftCluster, write
 WARM_UP = 0.3  # seconds from the first served operation to the start of the measurement
 CLIENT_TIMEOUT = 2.0  # seconds
 STARTUP_TIMEOUT = 30.0  # seconds to wait for the first served operation
-ROUNDS = 7  # repetitions to take the median of
-SERVED = (None, 20, 22)  # error codes that count as served: none, no such key, and cas mismatch
+ROUNDS = 7  # a repeated measurement reports the median of this many runs
+# An operation counts as served if it succeeds (no error code), or fails because the key does not
+# exist (20) or the cas does not match (22).
+SERVED = (None, 20, 22)
 
 
 class Measurement(NamedTuple):
@@ -53,7 +55,8 @@ class ProcessCluster:
     def __init__(self, command: list[str], size: int) -> None:
         pipe, null = subprocess.PIPE, subprocess.DEVNULL
         ids = [f"n{number}" for number in range(size)]
-        self._nodes: dict[str, Any] = {  # Any, because Popen's pipes are typed as optional
+        # Typed as Any, because mypy would otherwise require a None check on every use of a pipe.
+        self._nodes: dict[str, Any] = {
             node_id: subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=null, bufsize=0)
             for node_id in ids
         }
@@ -148,7 +151,7 @@ def run_clients(cluster: ProcessCluster, size: int, clients: int, seconds: float
 
 
 def measure(binary: Path, options: argparse.Namespace) -> Measurement:
-    """Starts a fresh cluster and measures it. With --data-dir, it uses a new subdirectory."""
+    """Starts a fresh cluster and measures it. Any files go in a new subdirectory of --data-dir."""
     if options.data_dir:
         Path(options.data_dir).mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=options.data_dir) as folder:
@@ -188,8 +191,8 @@ def measure_large_store(keys: int) -> None:
 def measure_snapshots(keys: int, folder: Path) -> None:
     """Times saving a snapshot while one node is cut off, and then sending it to that node.
 
-    The nodes run in this process. Their clock advances by the real duration of each turn, so a
-    long turn delays heartbeats as it would in a real cluster.
+    The nodes run in this process. Their virtual clock advances by the real duration of each turn
+    of the event loop, so a slow turn delays heartbeats as it would in a real cluster.
     """
     raft.configure_gc()
     raft.LOG_KEPT = 100_000  # so that a few hundred writes trigger a snapshot
@@ -249,7 +252,7 @@ def main() -> None:
     add("--seconds", type=float, default=3, help="duration of each run; default: %(default)s")
     add("--data-dir", metavar="DIR", help="persist node state under this directory")
     add("--against", metavar="REV", help="compare with the raft.py and node.py of this commit")
-    add("--keys", type=int, metavar="N", help="measure writes and snapshots with N keys instead")
+    add("--keys", type=int, metavar="N", help="only time writes and snapshots of an N-key map")
     options = parser.parse_args()
     if options.keys:
         return measure_large_store(options.keys)

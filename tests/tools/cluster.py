@@ -1,4 +1,7 @@
-"""Raft in a `World`: a `RaftCluster`, or a `Single` node whose peers the test impersonates."""
+"""Test fixtures that run Raft servers in a `World`.
+
+`RaftCluster` runs every node. `Single` runs one node, and the test plays the part of its peers.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,8 @@ from tools.world import InProcessNode, World
 
 READ = {"type": "read", "key": 1}
 WRITE_OK = {"type": "write_ok"}
-CLUSTER_ID = [7, True]  # the committed id that the peers of a `Single` node report
+# The `ClusterId` (id, is_committed) that the peers of a `Single` node send by default.
+CLUSTER_ID = [7, True]
 
 ServerT = TypeVar("ServerT")
 
@@ -103,7 +107,7 @@ class BaseCluster(World, Generic[ServerT]):
 class RaftCluster(BaseCluster[Raft]):
     """Nodes n0, n1, ... running raft.py. Once messages are delivered, n0 is leader of term 1.
 
-    Nodes persist their state in `folder`, if given. If `real` is given, only those nodes start.
+    Nodes persist their state in `folder`, if given. If `real` lists node ids, only those start.
     """
 
     def __init__(
@@ -152,10 +156,11 @@ class RaftCluster(BaseCluster[Raft]):
 
 
 class Single(RaftCluster):
-    """One real node, whose peers the test impersonates.
+    """A cluster in which only one node runs, and the test plays the part of its peers.
 
-    Unless `is_blank` is set, the node skips the probes that a new cluster starts with. If it is
-    n0, it then requests pre-votes at once.
+    A node without state normally begins by probing its peers (see `raft.Recovery`). This node skips
+    that step unless `is_blank` is set. If it skips the step and is n0, it requests pre-votes at
+    once.
     """
 
     def __init__(
@@ -181,8 +186,8 @@ class Single(RaftCluster):
     def message(self, type: str, /, **fields: Any) -> Body:
         """Returns the body of a peer's message, with defaults for any fields that are not given.
 
-        A reply echoes the node's latest request. Pass `nonce`, `leader_term`, `round` or `sent_at`
-        to override parts of the echo.
+        By default, the `echo` field marks the message as a reply to the node's latest request. Pass
+        `nonce`, `leader_term`, `round` or `sent_at` to override parts of that field.
         """
         raft, sent_at = self.raft, fields.pop("sent_at", self.time)
         round = fields.pop("round", raft.leadership.round - 1 if raft.leadership else 1)
@@ -215,7 +220,7 @@ class Single(RaftCluster):
         return header | defaults.get(type, {}) | fields
 
     def hear(self, peer: str, type: str, /, **fields: Any) -> Body:
-        """Delivers a message from a peer. Returns the node's last message to it, or {}."""
+        """Delivers a message from a peer. Returns the node's last message to that peer, or {}."""
         body = self.message(type, **fields)
         self.nodes[self.node_id].receive({"src": peer, "dest": self.node_id, "body": body})
         return [{}, *self.messages_to(peer)][-1]

@@ -36,7 +36,8 @@ from workbench.run.runner import run_test
 from workbench.search import workers
 from workbench.search.trial import describe, strict_failure_of
 
-# Templates for the command line: a|b picks one alternative, and a? is included half of the time.
+# Each profile is a template for the command line. `x|y` picks one of the alternatives at random,
+# and a value that ends in `?` is included half of the time.
 PROFILES = {
     "anything": """--node-count 1|2|3|4|5|7 --rate 10|50|100|300 --time-limit 5|10
         --latency 0|1|10|50|100 --nemesis partition?,loss?,duplicate?,pause?,clock?
@@ -49,7 +50,8 @@ PROFILES = {
     "election": """--node-count 3|4|5|5|7 --rate 20|100 --time-limit 15 --latency 1|20|50|100
         --latency-dist exponential --nemesis partition,loss,duplicate
         --nemesis-interval 0.3|0.6|1|1.5 --loss 0.1|0.2|0.4 --duplicate 0.05|0.3""",
-    # Leaders are cut off with entries that few nodes have, so that requests are retried.
+    # Leaders are cut off before they can commit their entries, so requests are retried and must be
+    # deduplicated.
     "dedup": """--node-count 2|3|3|5 --rate 200|500 --time-limit 10 --latency 5|10|20|50
         --nemesis partition,loss,duplicate --nemesis-interval 0.5|0.7|1
         --partition-kinds one,majority,one-way --loss 0.1|0.2|0.3 --duplicate 0.03|0.2""",
@@ -74,16 +76,18 @@ COMMON = """--simulate --strict -w lin-kv|lin-kv|txn-list-append|txn-rw-register
     --key-count 2|5|10 --max-txn-length 1|4|8 --max-writes-per-key 16|100 --independent-delivery?
     --latency-dist constant|uniform|exponential --uneven?
     --partition-kinds one|majority|one,majority?,majorities-ring?,one-way?,one-link?"""
-# With raft.py's default limits, a short run would never send a snapshot or evict a cached reply.
+# Lower raft.py's size limits. With the defaults, a short run would never send a snapshot or evict a
+# cached reply.
 SMALL_LIMITS = "--constants " + "|".join(
     [
         "MESSAGE_SIZE=1?,LOG_KEPT=0?,CHUNK_SIZE=300?,SESSION_WINDOW=3000?",
         "MESSAGE_SIZE=10000?,LOG_KEPT=20000?,CHUNK_SIZE=5000?,SESSION_WINDOW=30000?",
     ]
 )
-# A lease is safe only if clocks run at about the same speed.
+# Two thirds of the seeds use the default reads, with extreme clock drift. The rest use lease reads,
+# which are safe only if clocks run at about the same speed.
 READ_MODES = "--max-clock-rate 10", "--max-clock-rate 10", "-- --lease-reads"
-# Log lines that show which parts of raft.py ran. The soak fails if one of them never appears.
+# Log lines that prove that these parts of raft.py ran. Each must appear in at least one run.
 COVERAGE = {"snapshots installed": "installed a snapshot", "recoveries": "recovered from its peers"}
 
 
@@ -115,10 +119,12 @@ class SeedResult(NamedTuple):
 
     seed: int
     operations: int = 0
-    served: int = 0  # operations that were ok or rejected
+    # Operations that the store executed, including a failed cas or a read of a missing key.
+    served: int = 0
     kind: str = ""  # the class of failure, or "" if the seed passed
     description: str = ""  # may span several lines
-    coverage: dict[str, int] = {}  # noqa: RUF012 (never mutated); a count per key of COVERAGE
+    # How often each log line in COVERAGE appeared.
+    coverage: dict[str, int] = {}  # noqa: RUF012 (never mutated)
 
 
 def simulate(options: Options) -> SeedResult:
@@ -145,7 +151,11 @@ def run_seed(binary: str, seed: int) -> SeedResult:
 
 
 def run_in_subprocess(binary: str, seed: int) -> SeedResult:
-    """Runs one seed in a subprocess. A run needs signals, which Dask's threads cannot handle."""
+    """Runs one seed in a subprocess.
+
+    A simulation installs signal handlers, which only a main thread can do, and Dask runs its tasks
+    on other threads.
+    """
     code = (
         f"import json; from tools import soak; print(json.dumps(soak.run_seed({binary!r}, {seed})))"
     )
@@ -211,7 +221,8 @@ def main(argv: list[str]) -> int:
 
     def progress() -> str:
         pace = 60 * ran / max(time.monotonic() - start, 0.001)
-        share = served / max(operations, 1)  # if this is low, the runs test little
+        # A low share means that the cluster was mostly unavailable, so the runs tested little.
+        share = served / max(operations, 1)
         done = f"{operations:,} operations, {share:.1%} served"
         return f"{ran:,} of {args.seeds:,} seeds, {pace:,.0f} per minute, {done}"
 
@@ -248,7 +259,7 @@ def main(argv: list[str]) -> int:
     if is_raft_py(args.bin):
         console.print(", ".join(f"{total:,} {name}" for name, total in coverage.items()))
         if not (is_covered := all(coverage.values())):
-            console.print("Incomplete coverage: a count above is 0. Try more seeds.", RED)
+            console.print("Some code was never exercised (see the 0 above). Try more seeds.", RED)
     console.flush()
     console.close()
     return exit_status or int(bool(failed) or not is_covered)

@@ -29,7 +29,9 @@ from workbench.run.program import THREAD_PATCHES, Program
 from workbench.run.services import Services
 from workbench.run.virtual_node import VirtualNode
 
-MAX_TURNS = 100_000  # across all nodes while the clock stands still; more means a livelock
+# If the nodes take more event-loop turns than this without the clock advancing, they are
+# livelocked.
+MAX_TURNS = 100_000
 
 
 class InProcessNode(VirtualNode):
@@ -39,7 +41,7 @@ class InProcessNode(VirtualNode):
         self.world = world
         self.log_lines: list[str] = []
         self.turns = 0
-        self.skew = 0.0  # seconds by which its clock is ahead of the world's
+        self.skew = 0.0  # how far this node's clock is ahead of the world's, in seconds
         super().__init__(
             lambda: world.time + self.skew,
             random.Random(7 + incarnation),
@@ -53,7 +55,7 @@ class InProcessNode(VirtualNode):
         super()._turn(action, *args)
 
     def receive(self, *messages: Message) -> None:
-        """Handles these messages in one turn."""
+        """Handles these messages in a single turn of the node's event loop."""
         self.read("\n".join(map(json.dumps, messages)).encode())
 
     @property
@@ -87,10 +89,12 @@ class World:
         self.services = Services(random.Random(7))
         self.mail: deque[Message] = deque()
         self.inbox: list[Message] = []
-        self.ready: list[str] = []  # the sender of each init_ok
+        self.ready: list[str] = []  # the nodes that have sent init_ok, in order
         self.lost: Callable[[Message], bool] = lambda message: False
         self._msg_id = 0
-        self._counted_at, self._turns = 0.0, 0  # a time, and the turns taken at that time
+        # For livelock detection: `_turns` counts the turns taken while the clock read
+        # `_counted_at`.
+        self._counted_at, self._turns = 0.0, 0
         self._incarnations: dict[str, int] = {}
 
     def sent(self, node: InProcessNode, message: Message) -> None:
@@ -103,7 +107,10 @@ class World:
         (self.mail if is_server else self.inbox).append(message)
 
     def count_turn(self, node: InProcessNode, *work: object) -> None:
-        """Counts a turn that handles `work`, or else timers. Fails the test on a livelock."""
+        """Counts one turn of a node's event loop, and fails the test if the nodes are livelocked.
+
+        `work` is the input that the turn handles, for the error message. It is empty for timers.
+        """
         if self._counted_at != self.time:
             self._counted_at, self._turns = self.time, 0
         self._turns += 1
@@ -163,7 +170,7 @@ class World:
             assert error is None, f"{node_id} failed to initialize: {error}\n{log}"
 
     def request(self, node_id: str, body: Body, client: str = "c1") -> int:
-        """Delivers a client request in a turn of its own, and returns its msg_id."""
+        """Delivers a client request immediately, and returns its msg_id."""
         self._msg_id += 1
         body = {"msg_id": self._msg_id, **body}
         self.nodes[node_id].receive({"src": client, "dest": node_id, "body": body})
@@ -229,7 +236,7 @@ class World:
         return value
 
     def _run_next(self, end: float) -> bool:
-        """Advances the clock to the next timer and runs it. False if none is due by `end`."""
+        """Advances to the next timer and runs it. Returns False if none is due by `end`."""
         node = min(self.nodes.values(), key=lambda node: node.next_due, default=None)
         if not node or node.next_due > end:
             return False

@@ -1,4 +1,4 @@
-"""The checkers report each anomaly in a minimal history. See also test_linearizable.py."""
+"""Tests that the checkers detect each kind of anomaly. See also test_linearizable.py."""
 
 from __future__ import annotations
 
@@ -68,7 +68,11 @@ def test_verdict_keeps_one_example_of_each_kind() -> None:
 
 
 def test_duplicate_messages_suppress_ordering_errors() -> None:
-    """The sends report offsets that are too high by one; the polls return the true ones."""
+    """Sends and polls disagree on every offset, so each message appears to be duplicated.
+
+    The polls then also seem to skip messages, but that is a side effect and is not reported as a
+    reason.
+    """
     polls = polled(1, "[0 10]"), polled(1, "[1 11]", "[2 12]")
     ops = history(one_by_one(sent(1, 10), sent(2, 11), sent(3, 12), *polls))
     verdict = check_history("kafka", ops)
@@ -77,7 +81,7 @@ def test_duplicate_messages_suppress_ordering_errors() -> None:
 
 
 def test_missing_data_is_ignored_if_the_run_stopped_early() -> None:
-    """The final reads might still have returned kafka's message 12, and the set's element 1."""
+    """Had the run finished, its final reads might have returned the data that seems missing."""
     ops = history(one_by_one(*LOG, sent(0, 13), polled(1, "[0 10]", "[1 11]")))
     assert {"inconsistent-offsets", "unseen"} <= {*check_history("kafka", ops).anomalies}
     verdict = check_history("kafka", ops, stopped_early=True)
@@ -120,7 +124,11 @@ def test_a_transaction_without_an_invocation_may_have_begun_at_any_time() -> Non
 def test_counter_reads_are_bounded_by_earlier_adds(
     value: int, is_final: bool, valid: bool | None
 ) -> None:
-    """With final reads, Maelstrom's verdict stands and the finding is only a warning."""
+    """An impossible read makes the history invalid, but only if there is no final read.
+
+    Otherwise Maelstrom's verdict, which depends only on the final reads, is kept, and the
+    impossible read is a warning.
+    """
     ops = history(one_by_one("0 add 5", "0 add -2", f"1 read {value}", "1 add 1", "1 read 4"))
     finals = ops[-2:] if is_final else []
     ops = [op if op in finals else replace(op, extras=None) for op in ops]

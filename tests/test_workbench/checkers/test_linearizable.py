@@ -1,4 +1,4 @@
-"""Tests the linearizability checker against brute force, etcd histories and its own rules."""
+"""Tests the linearizability checker with brute force, etcd histories and handwritten cases."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def random_history(rng: random.Random, count: int, threads: int, unknown: float 
 
 
 def corrupt_a_read(rng: random.Random, ops: list[Op]) -> list[Op]:
-    """Gives one read, if there is any, a random result."""
+    """Replaces the result of one successful read, if there is one, with a random value."""
     reads = [op for op in ops if (op.type, op.f) == ("ok", "read")]
     victim = rng.choice(reads) if reads else None
     return [replace(op, value=rng.randrange(3)) if op is victim else op for op in ops]
@@ -165,7 +165,7 @@ READ_2 = ["2 invoke read nil", "2 ok read 2"]
         (True, [*WROTE_1, "1 invoke write 2", "1 info write 2", *READ_1, *READ_2]),
         (False, [*WROTE_1, "1 invoke write 2", "1 info write 2", *READ_2, *READ_1]),
         (True, [*WROTE_1, "1 invoke write 2", *READ_2]),
-        # A stored null contradicts error 20, but is consistent with a read of nil.
+        # After a write of null the key exists, so a read may return nil, but not error 20.
         (False, [*WROTE_NULL, "1 invoke read nil", "1 fail read nil 20"]),
         (True, [*WROTE_NULL, "1 invoke read nil", "1 ok read nil"]),
         (True, [*WROTE_NULL, "1 invoke cas nil,2", "1 ok cas nil,2"]),
@@ -183,7 +183,7 @@ READ_2 = ["2 invoke read nil", "2 ok read 2"]
                 "1 ok write 2",
             ],
         ),
-        # Error 22 proves nothing about a read or a write.
+        # Error 22 (precondition failed) constrains the register's value only for a cas.
         (True, [*WROTE_1, "1 invoke read nil", "1 fail read nil 22"]),
         (True, [*WROTE_1, "1 invoke write 1", "1 fail write 1 22"]),
     ],
@@ -197,7 +197,7 @@ def test_read_is_called_stale_only_if_its_value_was_definitely_replaced() -> Non
     assert matches(analyse(history(*WROTE_1, *wrote_2, *READ_1)).finding, "stale-read")
     never_written = history(*wrote_2, *READ_1)
     written_later = history(*wrote_2, *READ_1, *WROTE_1)
-    # The writes are concurrent, and only another read shows that 2 came last.
+    # The writes are concurrent, so their timing alone does not prove that 1 was overwritten.
     concurrent = history(WROTE_1[0], *wrote_2, WROTE_1[1], *READ_2, *READ_1)
     for ops in never_written, written_later, concurrent:
         assert matches(analyse(ops).finding, "non-linearizable")
@@ -218,7 +218,7 @@ def test_failed_write_is_not_blamed_unless_it_is_the_only_source(lines: list[str
 @pytest.mark.parametrize(
     "ignored", [["1 invoke cas 1,3", "1 fail cas 1,3 22"], ["1 invoke read nil", "1 ok read nil"]]
 )
-def test_errors_and_reads_of_nil_that_knossos_ignores_only_warn(ignored: list[str]) -> None:
+def test_an_anomaly_that_knossos_does_not_detect_is_only_a_warning(ignored: list[str]) -> None:
     verdict = check(history(*WROTE_1, *ignored))
     assert (verdict.valid, verdict.reasons) == (True, [])
     assert verdict.warnings[0].details["knossos_accepts"]

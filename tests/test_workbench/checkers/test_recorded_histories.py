@@ -1,4 +1,4 @@
-"""The checkers agree with Maelstrom's on recorded histories.
+"""Tests that the workbench reaches the same verdicts as Maelstrom on recorded histories.
 
 testdata/histories/README.md describes the files and their columns.
 """
@@ -26,7 +26,8 @@ from workbench.workloads import check_history
 
 HISTORIES = Path(__file__).parents[1] / "testdata" / "histories"
 WORKLOADS = sorted(path.name.removesuffix(".csv.gz") for path in HISTORIES.glob("*.csv.gz"))
-ANOMALY_LISTS = ("duplicated", "errors", "lost", "never-read", "stale")  # keys of the results
+# The keys under which a checker's results list anomalies.
+ANOMALY_LISTS = ("duplicated", "errors", "lost", "never-read", "stale")
 
 
 def anomalies(results: Results) -> str:
@@ -107,7 +108,8 @@ def crash_is_avoided(row: dict[str, str], ops: list[Op]) -> bool:
 def is_vacuous(workload: str, ops: list[Op]) -> bool:
     """Whether Maelstrom accepts a history only because it has nothing to check.
 
-    Without an ok operation, or an ok final read of a counter, the workbench does not accept it.
+    Such a history has no ok operation or, for a counter, no ok final read. The workbench
+    deliberately does not report it as valid.
     """
     oks = [op for op in client_events(ops) if op.type == "ok"]
     return not oks or ("counter" in workload and not any(op.extra("final?") for op in oks))
@@ -142,7 +144,9 @@ def test_verdicts_match_maelstrom(workload: str) -> None:
                 assert verdict.valid is None or crash_is_avoided(row, ops), row
             else:
                 columns = row.keys() & COLUMNS.keys()
-                if row["model"]:  # Elle may pick other example cycles, of other types
+                # Elle may pick different example cycles, so the anomaly types can differ. Check
+                # only that both checkers agree on whether there is any anomaly.
+                if row["model"]:
                     columns -= {"anomalies"}
                     assert bool(anomalies(verdict.results)) is bool(row["anomalies"]), row
                 if row["valid"] == "true" and is_vacuous(workload, ops):

@@ -1,4 +1,4 @@
-"""A passing run can be trusted: buggy nodes fail reliably, and no history passes vacuously."""
+"""Tests that buggy nodes reliably fail, and that a run with nothing to check does not pass."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def gossip(msg):
 def test_missing_elements_fail_the_run_whichever_node_lacks_them(
     workload: str, receivers: str, clients: int, tmp_path: Path
 ) -> None:
-    """Maelstrom detects this only if the last final read happens to go to such a node."""
+    """Maelstrom notices only if the last read happens to go to a node that lacks an element."""
     field = repr("messages" if workload == "broadcast" else "value")
     args = f"-w {workload} --node-count 5 --time-limit 3 --rate 20 --concurrency {clients}"
     program = PARTIAL_GOSSIP.replace("FIELD", field).replace("RECEIVES_GOSSIP", receivers)

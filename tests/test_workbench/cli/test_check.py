@@ -72,7 +72,7 @@ def test_json_names_the_anomalies(
     assert any(anomaly in line["anomalies"] for line in records if line["valid"] is False)
 
 
-def test_initial_sets_the_starting_value_of_a_register(
+def test_the_initial_flag_sets_the_starting_value_of_a_register(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = written(tmp_path, vector([READ_2[0], (1, "ok", "read", "a b")]))
@@ -257,7 +257,9 @@ FOREIGN_HISTORIES = {  # text -> (verdict, part of the output)
 
 
 @pytest.mark.parametrize("text", FOREIGN_HISTORIES)
-def test_foreign_histories_are_checked_or_rejected_with_a_hint(text: str, tmp_path: Path) -> None:
+def test_histories_from_other_tools_are_checked_or_rejected_with_a_hint(
+    text: str, tmp_path: Path
+) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text(text)
     (result,) = check.check_path(path)

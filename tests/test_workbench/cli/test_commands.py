@@ -45,9 +45,9 @@ from workbench.workloads import check_run
 RAFT = ["--bin", str(ROOT / "raft.py"), "--node-count", "1", "--seed", "1"]
 SHORT = ["test", *RAFT, "--simulate", "--rate", "20", "--time-limit", "5"]
 LONG = ["test", *RAFT, "--rate", "100", "--time-limit", "1000"]
-VALID_ENDING = "\n\n\nEverything looks good! ヽ(‘ー`)ノ\n"  # noqa: RUF001 (Maelstrom's own)
+VALID_ENDING = "\n\n\nEverything looks good! ヽ(‘ー`)ノ\n"  # noqa: RUF001 (copied from Maelstrom)
 INVALID_ENDING = "\n\n\nAnalysis invalid! (ﾉಥ益ಥ）ﾉ ┻━┻\n"  # noqa: RUF001
-# The second reply has an extra field, which the real Maelstrom tolerates.
+# A node whose second reply has an extra field, which the real Maelstrom tolerates.
 EXTRA_FIELD_NODE = """\
 from node import Node
 node = Node()
@@ -204,7 +204,7 @@ def test_raft_py_survives_kills_unless_run_in_memory(is_in_memory: bool, folder:
     assert where in (folder / "store/latest/node-logs/n0.log").read_text()
 
 
-def test_a_series_stops_at_the_first_failure(
+def test_repeated_tests_stop_at_the_first_failure(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert cli.main([*SHORT, "--test-count", "2"]) == 0
@@ -215,7 +215,7 @@ def test_a_series_stops_at_the_first_failure(
     assert find(saved_findings(Path()), "low-availability").details["outcomes"]
 
 
-def test_rate_0_is_noted(folder: Path) -> None:
+def test_a_rate_of_zero_produces_a_note(folder: Path) -> None:
     assert cli.main([*SHORT, "--rate", "0"]) == 2
     find(saved_findings(folder), "zero-rate")
 
@@ -236,7 +236,7 @@ def test_a_failing_explainer_does_not_lose_the_verdict_or_history(
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_stops_the_series_and_checks_the_partial_history(
+def test_a_signal_cancels_the_remaining_tests_and_the_partial_history_is_checked(
     number: signal.Signals, folder: Path
 ) -> None:
     process = started(folder, *LONG, "--test-count", "3")
@@ -251,8 +251,10 @@ def test_a_signal_stops_the_series_and_checks_the_partial_history(
     ("args", "complete", "interrupted"),
     [
         ([], True, None),
-        (["--availability", "total"], False, None),  # a full run might have met the target
-        (["--node-count", "2", "--", "--unreplicated"], False, False),  # an anomaly is conclusive
+        # The verdict is unknown, because a full run might have met the availability target.
+        (["--availability", "total"], False, None),
+        # An anomaly makes the run invalid even if it was interrupted.
+        (["--node-count", "2", "--", "--unreplicated"], False, False),
     ],
 )
 def test_an_interrupted_run_is_never_valid(
@@ -305,7 +307,7 @@ def test_the_verdict_is_printed_even_if_the_disk_is_full(folder: Path) -> None:
         folder,
         *SHORT,
         prepare=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (1000, -1)),
-        PYTHONDONTWRITEBYTECODE="1",  # the limit would truncate .pyc files
+        PYTHONDONTWRITEBYTECODE="1",  # the file size limit would leave truncated .pyc files
     )
     assert status == 255 and out.endswith(VALID_ENDING)
     assert len(stderr) == 1 and stderr[0].endswith("history.edn: File too large")
@@ -425,7 +427,7 @@ def on_a_terminal(columns: int, *args: str, **environment: str) -> str:
     """Runs a command on a pseudo-terminal of this width, and returns its output."""
     ours, theirs = pty.openpty()
     fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
-    size = {"COLUMNS": "", "NO_COLOR": "", "TERM": "xterm"}  # empty means unset
+    size = {"COLUMNS": "", "NO_COLOR": "", "TERM": "xterm"}  # an empty value counts as unset
     command = [sys.executable, str(ROOT / "maelstrom"), *args]
     process = subprocess.Popen(
         command, env=ENVIRONMENT | size | environment, stdout=theirs, stderr=subprocess.DEVNULL

@@ -99,7 +99,8 @@ USAGE_ERRORS = {
     "--node-count=3 --concurrency=1n": "gives 3 clients, but lin-kv needs a multiple of 6",
     "--nodes=a,c1": "argument --nodes: invalid node name 'c1'",
     "-n seq-kv": "invalid node name 'seq-kv'",
-    "--time 3": "arguments: --time 3; did you mean --time-limit?\n",  # no abbreviations
+    # Flags cannot be abbreviated.
+    "--time 3": "arguments: --time 3; did you mean --time-limit?\n",
     "--bin nowhere": "--bin nowhere does not exist",
     "--bin /": "--bin / is a folder",
     f"--bin {ROOT}/README.md": "README.md is not executable",
@@ -147,7 +148,7 @@ def test_positional_arguments_are_passed_to_the_binary() -> None:
     assert parse("Fifo", "1", "--rate", "3", "--", "x").args == ("Fifo", "1", "x")
 
 
-def test_each_test_in_a_series_has_its_own_seed_and_command() -> None:
+def test_each_repetition_of_a_test_has_its_own_seed_and_command() -> None:
     options = parse("--seed", "3", "--test-count", "3", "--", "x")
     third = nth_test(options, 2)
     again = flags.parse(third.command[2:])

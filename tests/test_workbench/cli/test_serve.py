@@ -67,7 +67,7 @@ def test_a_missing_report_is_generated_on_request(port: int, tmp_path: Path) -> 
     status, text = get(port, page)
     assert status == 200 and "<title>lin-kv 2026-01-02" in text
     assert (tmp_path / "store" / page[1:]).read_text() == text
-    assert get(port, "/echo/report.html")[0] == 404, "not a run"
+    assert get(port, "/echo/report.html")[0] == 404, "a folder that is not a run has no report"
 
 
 @pytest.mark.parametrize("path", ["/../secret", "/%2e%2e/secret", "/out/secret", "/out/", "/%00"])

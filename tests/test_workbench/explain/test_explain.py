@@ -1,4 +1,4 @@
-"""Findings that are derived from the record of a run."""
+"""Tests for workbench.explain, which looks for the causes of a run's failures and timeouts."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_kill_explains_a_timeout(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("lost", ["down", ""])
 def test_node_is_not_blamed_for_an_undelivered_request(lost: str, tmp_path: Path) -> None:
-    """The node was down, or the run ended first, so its last RPC is not a stalled handler."""
+    """The request never reached the node, so the timeout is not blamed on a stalled handler."""
     sent = [
         Envelope(0, "c9", "n0", 10, "cas", '{"msg_id": 5}', [], msg_id=5, lost=lost),
         Envelope(1, "n0", "n1", 20, "ask", '{"msg_id": 1}', [30], msg_id=1),
@@ -60,7 +60,7 @@ def test_unread_stdin_is_reported_with_the_time_of_the_last_read(tmp_path: Path)
     assert matches(finding, "stdin-unread", chain=[{"node": "n0", "since": 2 * SECOND}])
 
 
-def test_never_ok_has_the_error_and_the_expected_reply(tmp_path: Path) -> None:
+def test_an_operation_that_never_succeeds_is_reported_with_its_error(tmp_path: Path) -> None:
     error = {"type": "error", "code": 11, "text": "busy"}
     program = f"node.on('echo', lambda msg: node.reply(msg, {error}))"
     finding = find(findings(simulate(tmp_path, program, "-w echo --time-limit 1")), "never-ok")
@@ -74,14 +74,14 @@ def test_node_that_does_nothing_with_a_reply_is_reported(tmp_path: Path) -> None
     find(findings(run), "stalled-handler", nodes=["n0"], peer="lin-tso")
 
 
-def test_timeouts_make_clients_miss_the_rate(tmp_path: Path) -> None:
+def test_a_request_rate_lowered_by_timeouts_is_reported(tmp_path: Path) -> None:
     silent = "node.on('echo', lambda msg: None)"
     run = simulate(tmp_path, silent, "-w echo --rate 20 --time-limit 0.5")
     assert matches(findings(run)[-1], "missed-rate", timeouts=1)
 
 
 def test_frequent_errors_are_noted(tmp_path: Path) -> None:
-    """Every kind of operation succeeds sometimes. Error 20 does not count as a failure."""
+    """Some reads fail with error 23. Error 20 (key does not exist) is not counted as a failure."""
     program = """
 @node.on("read")
 def read(msg):
@@ -97,7 +97,7 @@ node.on("cas", lambda msg: node.reply(msg, {"type": "cas_ok"}))"""
 
 
 def test_reply_to_a_nodes_own_request_is_not_misaddressed(tmp_path: Path) -> None:
-    """The node's reply to itself has the type and in_reply_to that the client is waiting for."""
+    """The node's reply to its own request looks just like the reply that the client expects."""
     program = """
 @node.on("echo")
 def echo(msg):
@@ -132,7 +132,7 @@ def test_findings_are_sorted_by_severity(tmp_path: Path) -> None:
 def test_message_flood_is_a_cause_if_requests_time_out(
     per_second: int, severity: str, tmp_path: Path
 ) -> None:
-    """All messages are distinct, so only their total rate matters."""
+    """No message repeats, so the flood can be detected only from the overall message rate."""
     sent = [Envelope(id, "n0", "n1", id, "add", f'{{"add": {id}}}') for id in range(10)]
     net = keyed({"servers": keyed({"msgs-per-op": per_second / 10})})
     results = keyed({"valid?": False, "stats": keyed({"count": 20}), "net": net})
@@ -147,7 +147,7 @@ def test_message_flood_is_a_cause_if_requests_time_out(
 def test_endlessly_repeated_message_is_a_storm(
     per_second: int, is_storm: bool, tmp_path: Path
 ) -> None:
-    """Periodic messages, such as heartbeats, stay below the threshold."""
+    """A message that repeats at a moderate rate, such as a heartbeat, is not reported."""
     sent = [
         Envelope(
             id, *nodes, id // 2 * SECOND // per_second, "add", f'{{"type": "add", "msg_id": {id}}}'
@@ -163,10 +163,10 @@ def test_endlessly_repeated_message_is_a_storm(
     assert not storms or matches(storms[0], "message-storm", nodes=["n0", "n1"], times=5000)
 
 
-def test_timeouts_in_the_gap_of_the_journal_are_not_explained(
+def test_timeouts_whose_messages_were_not_kept_are_not_explained(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The journal keeps only the first and last messages, so early timeouts lack evidence."""
+    """A long run's journal keeps only the first and last messages, and drops those in between."""
     monkeypatch.setattr(journal, "MAX_MESSAGES_KEPT", 200)
     program = """
 started = node.now()
@@ -192,7 +192,7 @@ def test_cached_queries_see_new_messages(tmp_path: Path) -> None:
         assert len(record.messages) == len(record.calls) == id + 1
 
 
-def test_cas_from_a_string_on_a_number_is_reported(tmp_path: Path) -> None:
+def test_a_cas_that_compares_a_string_with_a_number_is_reported(tmp_path: Path) -> None:
     program = f"""{ECHO}
 def call(**body): node.rpc("seq-kv", dict(body, key=1), print)
 node.on_init(lambda: node.after(0.1, lambda: call(type="write", value=3)))
@@ -208,7 +208,9 @@ node.on_init(lambda: node.after(0.1, lambda: node.brpc({{"type": "vote"}}, print
     find(findings(run), "unsupported-request", case="node", type="vote", count=2)
 
 
-def test_never_ok_is_detected_while_the_test_runs(tmp_path: Path) -> None:
+def test_an_operation_that_never_succeeds_is_detected_before_the_run_is_checked(
+    tmp_path: Path,
+) -> None:
     program = "node.on('add', lambda msg: None)\n"
     program += "node.on('read', lambda msg: node.reply(msg, {'type': 'read_ok', 'value': 0}))"
     run = simulate(tmp_path, program, "-w g-counter --time-limit 30")

@@ -35,7 +35,7 @@ A, B = Keyword("a"), Keyword("b")
         ("123456789012345678901N", 123456789012345678901),
         ("1.5e3", 1500.0),
         ("1.5M", 1.5),
-        ("1/2", Symbol("1/2")),  # EDN has no ratios
+        ("1/2", Symbol("1/2")),  # EDN has no ratios, so this is read as a symbol
         ("##-Inf", -math.inf),
         (r'"a \"b\" \\ \n \u00e9"', 'a "b" \\ \n \u00e9'),
         (r"[\a \newline \( ]", [Symbol(r"\a"), Symbol(r"\newline"), Symbol(r"\(")]),
@@ -64,7 +64,8 @@ def test_reads_every_form(text: str, value: Any) -> None:
     [
         ("", 1, True),
         ('[1 "ab', 1, True),
-        ('[1\n"ab', 1, False),  # not truncated: the form began on an earlier line
+        # An unfinished form counts as truncated only if it begins on the last line.
+        ('[1\n"ab', 1, False),
         ("[1\n\n)", 3, False),
         ("{:a 1 :", 1, True),
         ("{:a}", 1, False),

@@ -50,7 +50,7 @@ def test_clients_are_named_if_the_run_knows_them() -> None:
     ]
 
 
-def test_message_that_was_not_kept_is_not_quoted() -> None:
+def test_a_message_missing_from_the_journal_is_not_quoted() -> None:
     text = render(example("node-unavailable", 7, case="down"), record_of([]))
     assert "\n" not in text and RENDERING_FAILED not in text
 

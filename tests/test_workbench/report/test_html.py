@@ -214,7 +214,10 @@ def test_message_to_several_nodes_has_one_label() -> None:
 
 
 def test_stored_run_has_the_same_findings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The node sends its replies to itself. Without metadata.json, results.edn has the findings."""
+    """The findings are recomputed from the run's files, or else read from results.edn.
+
+    The second iteration deletes metadata.json to force the latter.
+    """
     monkeypatch.delenv("MAELSTROM_REPORT")
     program = ECHO.replace('node.reply(msg, {"type"', 'node.send("n0", {"in_reply_to": 1, "type"')
     record = simulate(tmp_path, program, "-w echo --time-limit 1")
@@ -241,7 +244,7 @@ def test_raft_finding_links_to_its_page(tmp_path: Path) -> None:
 
 
 def test_results_without_findings_show_their_invalid_parts(tmp_path: Path) -> None:
-    """Maelstrom's own results have no findings."""
+    """A results.edn written by the real Maelstrom has no :findings key."""
     write_history(tmp_path, operations(2))
     (tmp_path / "results.edn").write_text(
         "{:stats {:valid? true, :count 4}, :workload {:valid? false, :lost [17]}, :valid? false}"

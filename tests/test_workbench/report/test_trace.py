@@ -135,10 +135,10 @@ def test_long_trace_keeps_the_messages_that_carry_the_lost_value(tmp_path: Path)
 
 
 def test_long_trace_keeps_writes_to_the_key_of_the_anomaly(tmp_path: Path) -> None:
-    """n1 reads key 1 for a cas, and writes it later. c2 and c4 write the key in between.
+    """The trace keeps the writes to key 1 that happen between n1's read and its write.
 
-    The anomaly's values also occur in many messages about key 0. A request is kept together with
-    the messages that its node exchanges meanwhile, and the failed cas is omitted.
+    Most messages about key 0 are omitted, although they contain the same values, and so is a failed
+    cas. A request that is kept brings along the messages that its node sent while serving it.
     """
     sent: list[Message] = []
     for ms in range(0, 100, 2):
@@ -205,7 +205,7 @@ def test_long_trace_keeps_writes_to_the_key_of_the_anomaly(tmp_path: Path) -> No
 
 
 def test_message_that_arrives_after_the_reply_is_annotated(tmp_path: Path) -> None:
-    """Also, identical reads are folded, and a long list shows only the anomaly's value."""
+    """The trace also merges identical reads, and shortens a long list to the lost element."""
     many = [[number, number + 30] for number in range(40)]
     sent: list[Message] = [
         ("c1", "n1", 10, 10, {"type": "add", "msg_id": 1, "element": 77}, ""),
@@ -255,7 +255,7 @@ def test_long_list_of_objects_is_reduced_to_its_length() -> None:
     assert format_message(sent, 120, {"1"}) == "append entries=[9 objects] term=1"
 
 
-def test_lightest_lines_are_omitted() -> None:
+def test_lines_with_the_lowest_weight_are_omitted() -> None:
     weights = {3: math.inf, 4: 0.2, 6: 0.3, 20: 0.01, 30: math.inf}
     lines = [
         Line(

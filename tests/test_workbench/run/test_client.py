@@ -123,14 +123,15 @@ def echo(msg):
 def test_thread_gets_a_new_process_after_an_indeterminate_operation(tmp_path: Path) -> None:
     run = simulate(tmp_path, "", "-w unique-ids --concurrency 2 --time-limit 12")
     for thread in (0, 1):
-        assert processes(run.history, thread, 2) == [thread]  # not-supported is definite
+        # The node replies "not supported", a definite error, so the thread keeps its process.
+        assert processes(run.history, thread, 2) == [thread]
     run = simulate(tmp_path, DELAYED_ECHO.format(9), "-w echo --concurrency 2 --time-limit 8")
     for thread in (0, 1):
         assert processes(run.history, thread, 2) == [thread, thread + 2]
 
 
 def test_client_disconnects_after_an_indeterminate_operation(tmp_path: Path) -> None:
-    """Once the thread has opened its next client, a late reply is a protocol violation."""
+    """The thread switches to a new client, so replying to the old one violates the protocol."""
     run = simulate(tmp_path, DELAYED_ECHO.format(5.5), "-w echo --time-limit 12")
     assert len({*senders(run, "echo")}) == 2
     find(problems(run), "late-reply", nodes=["n0"], client="c2", case="timeout")

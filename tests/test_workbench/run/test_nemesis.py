@@ -31,7 +31,7 @@ SIDES = {  # the size of the smaller side, for clusters of 1 to 9 nodes
 
 
 def reachable(kind: str, count: int, seed: int) -> dict[str, frozenset[str]]:
-    """Generates a partition, and returns whom each node can hear from, including itself."""
+    """Generates a partition. Maps each node to the nodes that it can hear, including itself."""
     nodes = [f"n{number}" for number in range(count)]
     cut = grudge(kind, nodes, random.Random(seed))
     return {node: frozenset(nodes) - {*cut.get(node, ())} for node in nodes}
@@ -51,7 +51,8 @@ def test_each_node_in_a_ring_hears_from_a_majority(count: int) -> None:
     for seed in range(30):
         hears = reachable("majorities-ring", count, seed)
         assert all(node in hears[node] and len(hears[node]) >= majority for node in hears)
-        if 3 <= count <= 5:  # a perfect ring: every node has a different majority
+        # At these sizes, every node hears from exactly a majority, and no two from the same one.
+        if 3 <= count <= 5:
             assert {*map(len, hears.values())} == {majority} and len({*hears.values()}) == count
 
 
@@ -193,7 +194,7 @@ def test_corruption_requires_three_nodes_that_all_serve_clients(
 
 @pytest.mark.parametrize("kind", CORRUPTIONS)
 def test_each_kind_of_corruption_changes_the_files(kind: str, tmp_path: Path) -> None:
-    damage(tmp_path, kind, random.Random(1))  # a node may have no files
+    damage(tmp_path, kind, random.Random(1))  # must not fail on an empty folder
     path = tmp_path / "state"
     path.write_bytes(bytes(100))
     damage(tmp_path, kind, random.Random(1))

@@ -142,8 +142,10 @@ def test_loss_and_duplication_affect_only_messages_between_nodes() -> None:
         assert sum(text.startswith(link) for text in texts) == 1000
     peers = [text for text in texts if text.startswith("n1 n0")]
     copies = len(peers) - len({*peers})
-    assert 130 < copies < 230  # about 200 are duplicated, and 20 of those lose the original
-    assert 50 < 1000 - len({*peers}) < 110  # about 100 are lost, and 20 of those have a copy
+    # About 200 messages are duplicated. 20 of those lose the original, so about 180 arrive twice.
+    assert 130 < copies < 230
+    # About 100 messages are lost. 20 of those have a duplicate, so about 80 never arrive.
+    assert 50 < 1000 - len({*peers}) < 110
 
 
 @pytest.mark.parametrize(

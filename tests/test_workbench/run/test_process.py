@@ -25,7 +25,8 @@ from workbench.run import cluster, process
 from workbench.run.cluster import MAX_START_DELAY_SECONDS
 from workbench.run.runner import execute
 
-# Runs `start` once, and `serve` before it replies to each request other than init.
+# A template for a node. It runs the code in `start` once at startup, and the code in `serve` before
+# each reply other than init_ok.
 NODE = """#!{python}
 import json, os, subprocess, sys, threading
 
@@ -45,7 +46,7 @@ for line in sys.stdin:
 
 
 def node(folder: Path, start: str = "", serve: str = "pass") -> list[str]:
-    """Writes a NODE program, and returns the arguments that test it."""
+    """Writes a node from the NODE template, and returns the command line that tests it."""
     text = NODE.format(python=sys.executable, start=start, serve=serve)
     args = "test -w echo --node-count 1 --rate 50 --seed 1 --bin"
     return [*args.split(), str(runnable(folder / "node", text))]
@@ -57,7 +58,8 @@ def test_no_process_outlives_the_workbench(number: int, tmp_path: Path) -> None:
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
     hold = f"""subprocess.Popen(["sleep", "1000"], stderr=open({str(fifo)!r}, "w"))"""
-    busy = "threading.Event().wait(0.002)"  # keeps replies in flight until the run stops
+    # Slow the nodes down, so that requests are still pending when the signal arrives.
+    busy = "threading.Event().wait(0.002)"
     argv = [*node(tmp_path, hold, busy), "--concurrency", "50", "--rate", "1000"]
     reader = os.open(fifo, os.O_RDONLY | os.O_NONBLOCK)
     workbench = started(tmp_path, *argv, "--node-count", "2")
@@ -180,7 +182,8 @@ def test_closed_stdout_explains_a_timeout(tmp_path: Path) -> None:
 def test_init_timeout_is_explained(
     start: str, code: Code, case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster, "INIT_TIMEOUT_SECONDS", 5.0)  # lets Python start on a busy machine
+    # Shorten the init timeout, but leave enough time for Python to start on a busy machine.
+    monkeypatch.setattr(cluster, "INIT_TIMEOUT_SECONDS", 5.0)
     cause, reason = findings(run(tmp_path, node(tmp_path, f"{start}; threading.Event().wait()")))
     assert matches(cause, code, case=case) and matches(reason, "setup-timeout", type="init")
 

@@ -35,7 +35,9 @@ def cas(store: Service, old: Any, new: Any, src: str = "n0", **fields: Any) -> A
 def test_store_supports_read_write_and_cas(name: str) -> None:
     store = service(name)
     assert call(store, "read") == MISSING
-    for _ in range(20):  # enough to reach both replicas of lww-kv
+    # lww-kv sends each request to one of two replicas at random, so write often enough to reach
+    # both.
+    for _ in range(20):
         assert call(store, "write", value=1) == {"type": "write_ok"}
     assert call(store, "read") == 1
     rejected = cas(store, 2, 3)
@@ -73,7 +75,8 @@ def test_seq_kv_serves_stale_reads_but_never_before_the_senders_last_write() -> 
     first_reads = [call(store, "read", f"reader {number}") for number in range(300)]
     assert [first for first in first_reads if first == MISSING]
     assert {first for first in first_reads if first != MISSING} == {*range(SEQ_KV_STATES - 1)}
-    call(store, "write", "n1", key="another", value=1)  # this brings n1 up to date
+    # A write that changes the state brings its sender up to date.
+    call(store, "write", "n1", key="another", value=1)
     assert call(store, "read", "n1") == SEQ_KV_STATES - 2
 
 
@@ -98,8 +101,11 @@ def test_seq_kv_may_evaluate_a_write_or_cas_on_an_old_state() -> None:
         call(store, "write", "n2", value=1)
         call(store, "write", "n3", key="another", value=1)
         lost += call(store, "read", "n3") == 2
-    assert 40 < lost < 100  # one of the three states holds 1
-    assert 100 < rejected < 170  # two of the three states do not hold 2
+    # A new client sees one of three states at random: no value, 1 or 2. Writing 1 has no effect if
+    # it sees 1, so about a third of the 200 writes are lost.
+    assert 40 < lost < 100
+    # The cas fails unless the client sees 2, so about two thirds are rejected.
+    assert 100 < rejected < 170
 
 
 def test_half_of_lww_kv_reads_miss_a_key_that_was_written_once() -> None:

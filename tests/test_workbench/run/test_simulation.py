@@ -29,7 +29,7 @@ EVERY_FAULT = "partition,loss,duplicate,pause,clock,kill"
 
 
 def pythons() -> list[str]:
-    """Returns this interpreter and one for each other installed version from 3.10 to 3.13."""
+    """Returns one Python interpreter for each installed version from 3.10 to 3.13."""
     names = [f"python3.{minor}" for minor in range(10, 14)]
     installed = Path.home().glob(".pyenv/versions/3.1[0-3].*/bin/python3")
     candidates = {sys.executable, *map(str, installed), *filter(None, map(shutil.which, names))}
@@ -88,7 +88,7 @@ def test_seed_determines_random_numbers_times_and_set_order(tmp_path: Path) -> N
 
 
 def test_blocking_handlers_wait_in_virtual_time(tmp_path: Path) -> None:
-    """Each handler holds the lock for 120 ms, and the clients keep others queued behind it."""
+    """Each handler holds a lock for 120 ms while the others wait, so replies are 120 ms apart."""
     blocking = """
 lock, inside = threading.Lock(), []
 
@@ -110,7 +110,11 @@ def echo(msg):
 
 
 def test_handler_can_acquire_a_lock_held_by_a_sleeping_handler(tmp_path: Path) -> None:
-    """In real time, it would simply wait. The import creates locks that outlive the program."""
+    """A non-blocking handler needs a lock that a blocking handler holds while it sleeps.
+
+    That works in real time, so it must not deadlock in a simulation. The program also imports
+    concurrent.futures, to cover simulated locks that a library keeps after the run ends.
+    """
     program = """
 from concurrent.futures import ThreadPoolExecutor
 locks = threading.Lock(), threading.RLock()
@@ -167,7 +171,7 @@ def echo(msg):
 """
 
 
-def test_kill_can_interrupt_a_transaction_or_the_output_of_a_turn(tmp_path: Path) -> None:
+def test_kill_can_interrupt_a_transaction_or_a_batch_of_messages(tmp_path: Path) -> None:
     args = "--rate 50 --concurrency 300 --nemesis kill --nemesis-interval 0.5 --kill-targets one"
     run = simulate(tmp_path, STORE, f"-w echo {args} -- {tmp_path}")
     assert not problems(run)
@@ -198,7 +202,8 @@ ENDLESS: dict[str, dict[str, Any]] = {
 def test_endless_loop_aborts_the_run(
     program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(simulation, "MAX_TURN_SECONDS", 1.0)  # enough even on a busy machine
+    # Shorten the time limit, but not so much that a healthy handler exceeds it on a busy machine.
+    monkeypatch.setattr(simulation, "MAX_TURN_SECONDS", 1.0)
     run = simulate(tmp_path, program, "-w echo --time-limit 3")
     find(problems(run), "cannot-simulate", nodes=["n0"], **ENDLESS[program])
 
@@ -231,7 +236,7 @@ def test_time_limit_excludes_time_spent_waiting_for_a_cpu(monkeypatch: pytest.Mo
 
     watchdog = clock.Watchdog()
     watchdog.start(5)
-    watchdog.stop()  # the test delivers the alarms itself
+    watchdog.stop()  # cancel the real timer; this test calls on_alarm directly
     alarm(time=0, waited=0)
     alarm(time=60, waited=56)
     with pytest.raises(clock.Overdue):
@@ -256,7 +261,7 @@ def test_threads_and_sleeps_cannot_be_simulated(program: str, tmp_path: Path) ->
 
 
 def test_nodes_share_virtual_time_but_not_modules(tmp_path: Path) -> None:
-    """This holds even for a module that is first imported inside a handler."""
+    """Each node gets its own copy of a module, even if the import happens inside a handler."""
     (tmp_path / "sibling.py").write_text("seen = []")
     program = runnable(
         tmp_path / "program.py",
@@ -345,10 +350,12 @@ def echo(msg):
     monkeypatch.setattr(sys, "__stdin__", SlowTerminal("\n".join(commands)))
     monkeypatch.setattr(sys, "__stdout__", screen)
     monkeypatch.setattr("pdb.set_trace", lambda: pytest.fail("pdb opened without a terminal"))
-    monkeypatch.setattr(simulation, "MAX_TURN_SECONDS", 1)  # less than the commands take
+    # Entering the pdb commands takes 2 s, which would exceed these limits if they applied.
+    monkeypatch.setattr(simulation, "MAX_TURN_SECONDS", 1)
     monkeypatch.setattr(virtual_node, "MAX_HANDLER_SECONDS", 1)
     run = simulate(tmp_path, program, "-w echo --time-limit 2")
     assert "'echo'\n" in screen.getvalue() and "42\n" in screen.getvalue()
     assert screen.getvalue().count("(Pdb)") == len(commands)
     assert not problems(run) and matches(run.metadata.interruption, "interrupted", by="pdb")
-    assert not sys.gettrace()  # tracing would disable the watchdog in later tests
+    # pdb must remove its trace function, or it would disable the watchdog in later tests.
+    assert not sys.gettrace()

@@ -34,7 +34,7 @@ def make_reply(line):
     return request, body, reply
 
 for line in sys.stdin:
-    if '"echo_ok"' in line:  # it sent its reply to itself
+    if '"echo_ok"' in line:  # the node addressed a reply to itself
         print('{{"src": "n0", "dest": "n0", "body": {{"type": "hello"}}}}', flush=True)
     if '"echo_ok"' in line or '"hello"' in line:
         continue
@@ -45,7 +45,7 @@ for line in sys.stdin:
     print(text, flush=True)
 """
 LATE_START_SEED = "20"  # a seed with which n0 starts almost 40 ms after the others
-# Scheduled operations run even if a busy machine misses the time limit.
+# Use --operations rather than --rate, so that both echoes are sent even on a slow machine.
 TWO_ECHOES = (
     "--time-limit",
     "0.1",
@@ -54,7 +54,8 @@ TWO_ECHOES = (
     "--operations",
     '[0 0 :echo "a"] [0 1 :echo "b"]',
 )
-# Maps a statement that the node runs before each reply to the expected exit status and finding.
+# Each key is a statement that the node runs before each reply. Its value is the expected exit
+# status, and the code and fields of the expected finding.
 BUGS: dict[str, tuple[int, Code | None, dict[str, Any]]] = {
     "pass": (0, None, {}),
     "text += '\\n' + text": (0, None, {}),
@@ -155,7 +156,8 @@ def test_node_that_blocks_on_a_request_is_reported(
 ) -> None:
     """Each node sends a request, and then stops reading stdin."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(timeouts, "PIPE_LAG", 3 * SECOND)  # enough even on a busy machine
+    # Give the nodes extra time to read their input, in case the machine is busy.
+    monkeypatch.setattr(timeouts, "PIPE_LAG", 3 * SECOND)
     bug = f"send({dest}, 'read', key=1, msg_id=number); time.sleep(99)"
     node = runnable(tmp_path / "node", PEER_NODE.format(python=sys.executable, bug=bug))
     cli.main(["test", "-w", "echo", "--bin", str(node), "--node-count", "2", *TWO_ECHOES])
@@ -176,7 +178,7 @@ def test_hint_for_missing_node_py_works(tmp_path: Path) -> None:
 
 
 def test_crash_on_a_message_before_init_is_explained(tmp_path: Path) -> None:
-    """A shell starts quickly, so n1 sends its message before the workbench has started n0."""
+    """The node is a shell script, which starts fast enough for n1 to send before n0's init."""
     node = runnable(
         tmp_path / "node",
         """\

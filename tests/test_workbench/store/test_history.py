@@ -75,14 +75,14 @@ def test_reads_history_edn(tmp_path: Path, text: str | bytes) -> None:
     ],
 )
 @pytest.mark.parametrize("gap", ["\t", "    "])
-def test_reads_columns_with_and_without_a_loggers_prefix(
+def test_reads_the_text_format_with_and_without_a_log_prefix(
     tmp_path: Path, prefix: str, gap: str
 ) -> None:
     lines = [prefix + line.replace("\t", gap) for line in TXT.splitlines()]
     text = "\n".join(["Running test lin-kv:", *lines, "Everything looks good!", ""])
     ops = read_history(written(tmp_path, text))
     assert "".join(f"{to_txt(op)}\n" for op in ops) == TXT
-    assert [op.index for op in ops] == [*range(len(OPS))]  # as in history.edn
+    assert [op.index for op in ops] == [*range(len(OPS))]  # indexes are assigned in order
 
 
 @pytest.mark.parametrize(("line", "whole"), [("1 :ok :read [0 1]", 1), ("1 :ok :read [0", 0)])

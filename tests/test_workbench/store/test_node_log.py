@@ -1,4 +1,4 @@
-"""Node logs: timestamps, and marks for starts and kills."""
+"""Tests for node logs: timestamps, and the lines that record when a node starts or is killed."""
 
 from __future__ import annotations
 

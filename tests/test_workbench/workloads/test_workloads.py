@@ -37,7 +37,8 @@ def test_help_shows_every_request_and_reply(
 ) -> None:
     def fields(bodies: Iterable[str]) -> set[frozenset[tuple[str, str]]]:
         """Returns the message type and the field names of each body."""
-        forms = [json.loads(body) for body in bodies if len(body) < MAX_BODY_CHARS]  # not truncated
+        # Skip long bodies, which the journal truncates.
+        forms = [json.loads(body) for body in bodies if len(body) < MAX_BODY_CHARS]
         return {
             frozenset((form["type"], name) for name in form.keys() - {"msg_id", "in_reply_to"})
             for form in forms
@@ -58,8 +59,9 @@ def test_help_shows_every_request_and_reply(
 def test_harmless_messages_are_not_blamed(
     workload: str, node: str, bug: str, args: str, tmp_path: Path
 ) -> None:
-    """No diagnostic mentions chatter.py's traffic, and a correct node gets at most notes."""
-    args = args.replace("--node-count 5", "--node-count 3")  # chatter makes runs slow
+    """No diagnostic mentions chatter.py's traffic, and a correct node gets no warning or error."""
+    # Use fewer nodes, because the extra traffic slows the simulation down.
+    args = args.replace("--node-count 5", "--node-count 3")
     args = f"-w {workload} {args} {PARTITIONS} -- {ROOT}/tests/nodes/{node} {bug}"
     run = simulate(tmp_path, ROOT / "tests/support/chatter.py", args)
     explanation = findings(run)
@@ -72,7 +74,7 @@ def test_harmless_messages_are_not_blamed(
     ("workload", "node"),
     [("broadcast", "broadcast.py"), ("g-set", "g_set.py"), ("g-counter", "pn_counter.py")],
 )
-def test_each_thread_does_a_final_read_after_the_recovery(
+def test_each_thread_does_a_final_read_after_the_network_heals(
     workload: str, node: str, tmp_path: Path
 ) -> None:
     run = run_example(tmp_path, workload, node, f"{FIVE} {PARTITIONS}")
@@ -84,7 +86,7 @@ def test_each_thread_does_a_final_read_after_the_recovery(
 
 
 def test_the_broadcast_node_meets_the_gossip_glomers_goals(tmp_path: Path) -> None:
-    """These are the stricter of the limits in Fly.io's challenges 3d and 3e."""
+    """Checks the stricter limits of Fly.io's challenges: latency from 3d, message count from 3e."""
     challenge = "--node-count 25 --time-limit 5 --rate 100 --latency 100"
     run = run_example(tmp_path, "broadcast", "broadcast.py", challenge)
     for name in "3d", "3e":

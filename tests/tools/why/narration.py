@@ -33,7 +33,7 @@ class Invariant(Enum):
 
 
 class Kind(Enum):
-    """The kinds of step. Code selects steps by kind, never by their text."""
+    """What happened in a step of a scenario. Code checks the kind instead of parsing the text."""
 
     REQUEST = auto()  # a client sent a request
     CAMPAIGN = auto()  # a server requested votes or pre-votes
@@ -52,12 +52,12 @@ class Kind(Enum):
     OTHER = auto()
 
 
-# These kinds of step drive a scenario. All others are the servers' reactions.
+# The script causes steps of these kinds. All other steps are the servers' reactions to them.
 CAUSES = {Kind.REQUEST, Kind.CAMPAIGN, Kind.FAULT, Kind.HEAL, Kind.DELAY, Kind.RELEASE, Kind.WAIT}
 
 
 class EntryView(NamedTuple):
-    """A log entry of either implementation."""
+    """A log entry of tutorial.py or raft.py, reduced to what the pages show."""
 
     term: int
     type: str  # "write", "read", "no-op" or "snapshot"
@@ -94,7 +94,8 @@ class ServerView(NamedTuple):
     commit_index: int
     x: int | None  # the value of x in its state machine
     unreachable: tuple[str, ...]  # the peers that it is cut off from
-    deadlines: tuple[float, ...] = ()  # with leases: when its lease and its leader stickiness end
+    # Only with lease reads: the times at which the server's lease and its leader stickiness expire.
+    deadlines: tuple[float, ...] = ()
 
     @classmethod
     def of(cls, server: Any, unreachable: Sequence[str]) -> ServerView:
@@ -117,8 +118,8 @@ class ScenarioStep(NamedTuple):
     """One event in a scenario, and the state of the cluster after it."""
 
     kind: Kind
-    subjects: Sequence[str]  # server ids, or a phrase such as "A client"
-    action: str  # completes the sentence that the subjects begin
+    subjects: Sequence[str]  # who acted: server ids, or a phrase such as "A client"
+    action: str  # what they did, such as "voted for n1 in term 2"
     time: float | None  # in seconds; None unless the scenario depends on clocks
     servers: dict[str, ServerView | None]  # None for a crashed server
     delayed: Sequence[str]  # names of the messages that are being held back
@@ -143,7 +144,7 @@ def name_entries(entries: Sequence[EntryView]) -> str:
 
 
 def name_message(message: Message) -> str:
-    """Returns a phrase such as "n2's vote (term 1)". Copies sent to several peers share it."""
+    """Returns a phrase such as "n2's vote (term 1)", which does not name the recipient."""
     src, body = message["src"], message["body"]
     if "entries" in body:
         return f"{src}'s AppendEntries with {name_entries([*map(EntryView.of, body['entries'])])}"
@@ -152,7 +153,7 @@ def name_message(message: Message) -> str:
 
 
 def describe_turn(node_id: str, old: ServerView, new: ServerView) -> tuple[Kind, str]:
-    """Describes what a server did between two views. The text is empty if nothing changed."""
+    """Describes how a server's state changed from `old` to `new`. The text is "" if it did not."""
     kind, actions = Kind.OTHER, []
     if new.role == "leader" != old.role:
         kind, actions = Kind.ELECTED, [f"became leader of term {new.term}"]
@@ -183,7 +184,8 @@ def _log_changes(old: ServerView, new: ServerView) -> Iterator[str]:
         yield f"deleted {name_entries(removed)} from its log"
     elif added and new.role != "leader":
         yield f"appended {name_entries(added)}{source}"
-    elif added := added if old.role == "leader" else added[1:]:  # an election implies its no-op
+    # Don't mention a new leader's no-op, since every election appends one.
+    elif added := added if old.role == "leader" else added[1:]:
         writes = {(entry.key, entry.value) for entry in old.log if entry.type == "write"}
         is_repeat = any((entry.key, entry.value) in writes for entry in added)
         yield f"appended {name_entries(added)}{' again' if is_repeat else ''}"

@@ -48,7 +48,7 @@ RAFT_NOTE = (
     "In raft.py, reads bypass the log, and each leader begins its term with a no-op: an entry that "
     "changes nothing."
 )
-Y_NOTE = "Writes to y serve only to fill the log."
+Y_NOTE = "The writes to y are only there to take up positions in the log."
 LEASES = (
     "This page runs raft.py with --lease-reads. After hearing from its leader, a follower refuses "
     "to vote for one election timeout, here 0.3 s (leader stickiness, the column “sticky until”). "
@@ -65,17 +65,18 @@ Cell = tuple[str, str]  # CSS class and HTML content
 
 
 def align(left: Sequence[ScenarioStep], right: Sequence[ScenarioStep]) -> Iterator[Row]:
-    """Pairs up the steps of two runs like a diff: steps that read the same share a row."""
+    """Pairs up the steps of two runs like a diff: steps with the same text share a row."""
     matcher = SequenceMatcher(None, [*map(str, left)], [*map(str, right)], autojunk=False)
     for _, left_start, left_end, right_start, right_end in matcher.get_opcodes():
         yield from zip_longest(left[left_start:left_end], right[right_start:right_end])
 
 
 def render_player(titles: Sequence[str], rows: Sequence[Row], instead: str = "") -> str:
-    """Renders the steps of one or two runs, below the cluster's state after the selected step.
+    """Renders the list of steps of one or two runs, and the cluster's state after each step.
 
-    Two runs open at the step where they diverge, with the earlier steps collapsed. If the second
-    run has no step there because the rule prevented it, `instead` is shown in its place.
+    With two runs, the first step at which they differ is initially selected, and the earlier steps
+    are collapsed. If the rule prevented that step in the second run, the text `instead` fills the
+    gap.
     """
     views = [view for row in rows for step in row if step for view in step.servers.values()]
     log_length = max(len(view.log) for view in views if view)
@@ -106,7 +107,7 @@ def render_player(titles: Sequence[str], rows: Sequence[Row], instead: str = "")
 
 
 def runs_differ(row: Row) -> bool:
-    """Whether the runs look different in this row, in their step or in the cluster's state."""
+    """Whether the two runs differ in this row, in the step's text or in the cluster's state."""
     visible = [
         step and (str(step), step.time, [[*cells(view)] for view in step.servers.values()])
         for step in row
@@ -115,7 +116,7 @@ def runs_differ(row: Row) -> bool:
 
 
 def render_step(step: ScenarioStep | None) -> str:
-    """Renders a step's sentence, with its time and the violated invariant if it has them."""
+    """Renders the description of a step, plus its time and the invariant it violates, if any."""
     if not step:
         return tag("span")
     text = escape(str(step) if step.time is None else f"{step.time:.2f} s: {step}")
@@ -130,7 +131,10 @@ def render_clusters(
     previous: Sequence[ScenarioStep],
     log_length: int,
 ) -> Iterator[str]:
-    """Renders one table of servers per run, marking cells that just changed or that differ."""
+    """Renders a table of the servers' state for each run.
+
+    A cell is highlighted if it changed in this step, or if it differs between the runs.
+    """
     headers = ["", "", "term", "vote", "x"]
     if current[0].time is not None:
         headers += "lease<br>until", "sticky<br>until"
@@ -170,7 +174,7 @@ def cells(view: ServerView | None) -> Iterator[Cell]:
 
 
 def render_sources(rule: SafetyRule) -> str:
-    """Renders the quotation beside the line of code that implements it, and that line's mutant."""
+    """Renders the rule's quotation, and the line that implements it before and after mutation."""
     (location, line), *others = (locate(program, old) for program, (old, _) in rule.mutants.items())
     old, new = rule.mutants[rule.program]
     code = ""

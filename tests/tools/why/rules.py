@@ -37,16 +37,17 @@ class SafetyRule:
     title: str
     quote: str
     source: str  # where the quote comes from
-    mutants: dict[ModuleType, Mutant]  # by program; the page shows the first
+    # How to remove the rule from each program. The page shows only the first program.
+    mutants: dict[ModuleType, Mutant]
 
     consequence: str  # what can go wrong without the rule, in one sentence
-    story: str  # the scenario, up to the point where the rule matters
-    instead: str  # what the correct program does at that point, in one sentence
-    rationale: str  # why that is safe
+    story: str  # describes the scenario, up to the point where the rule matters
+    instead: str  # what the correct program does when the rule matters, in one sentence
+    rationale: str  # why the behavior described by `instead` is safe
 
     script: str  # commands for `Scenario.play`
     violates: Invariant  # the first invariant that the mutant violates
-    bad_read: ReadResult = LOST_WRITE  # what a client of the mutant sees in the end
+    bad_read: ReadResult = LOST_WRITE  # the result of the last read, on the mutant
     size: int = 3
     elected: bool = True
     # The remaining options apply only to raft.py.
@@ -74,7 +75,8 @@ class SafetyRule:
         if not mutate:
             scenario.finish()
         violations = [step.violation for step in scenario.steps]
-        if Invariant.LINEARIZABILITY in violations:  # end with the anomaly that the client sees
+        # Drop the steps after a client first sees an anomaly, so that the page ends there.
+        if Invariant.LINEARIZABILITY in violations:
             del scenario.steps[violations.index(Invariant.LINEARIZABILITY) + 1 :]
         return scenario
 
@@ -89,7 +91,8 @@ def load_copy(program: ModuleType, mutant: Mutant | None) -> ModuleType:
         source = source.replace(mutant.old, mutant.new)
     module = ModuleType(f"copy_of_{program.__name__}")
     module.__file__ = str(path)
-    sys.modules[module.__name__] = module  # @dataclass looks up the module of its class
+    # Register the module, because @dataclass looks up a class's module in sys.modules.
+    sys.modules[module.__name__] = module
     exec(compile(source, path, "exec"), vars(module))
     return module
 
@@ -650,7 +653,7 @@ PRE_VOTE_AND_LEASES = [
         mutants={raft: Mutant("uniform(1, 2)", "uniform(0.1, 1)")},
         consequence="A follower takes over while the old leader still serves reads on a lease.",
         story="""A candidate votes for itself, so leader stickiness must delay its campaign too.
-            n1's lease rests on n2's last reply. Without the rule, n2 campaigns less than an
+            n1's lease depends on n2's last reply. Without the rule, n2 campaigns less than an
             election timeout later. n3 lost contact with n1 earlier and is free to vote, so n2 wins
             before the lease expires.""",
         instead="n2 waits at least one election timeout before it campaigns.",

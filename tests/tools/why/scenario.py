@@ -46,7 +46,10 @@ UNAVAILABLE = 11  # the definite error that a server returns when it knows of no
 
 
 class ReadResult(NamedTuple):
-    """What a read of x returned, and the last write acknowledged before it. None means absent."""
+    """The value that a read of x returned, and the last value acknowledged before that read.
+
+    `value` is None if x did not exist, and `acknowledged` is None if no write had succeeded.
+    """
 
     value: int | None
     acknowledged: int | None
@@ -72,7 +75,7 @@ class Scenario(BaseCluster[Any]):
         self.last_append: Body = {}  # the AppendEntries that was delivered last
         self.replicated: dict[str, Any] = {}  # each leader's state when it last sent entries
         self.logs_at_crash: dict[str, Sequence[EntryView]] = {}
-        self.false_acks: set[object] = set()  # the log mismatches that have been recorded
+        self.false_acks: set[object] = set()  # mismatches already reported by _record_false_ack
 
         self.history: list[Op] = []  # client operations on x
         self.pending: dict[str, Op] = {}  # by client: the operation that awaits a reply
@@ -81,7 +84,8 @@ class Scenario(BaseCluster[Any]):
 
         self.leaders: dict[int, list[str]] = {}  # by term
         self.applied: list[Any] = []  # the first entry that any server applied at each index
-        self.checked_index: dict[str, int] = {}  # how far each server was compared with `applied`
+        # For each server, the last index at which its log was compared with `applied`.
+        self.checked_index: dict[str, int] = {}
 
         self.start(*self.ids)
         if elected:
@@ -101,7 +105,7 @@ class Scenario(BaseCluster[Any]):
     # Commands
 
     def end_setup(self) -> None:
-        """Replaces the steps so far with one that names the leader. Drops delayed messages."""
+        """Replaces the steps so far with a single "became leader" step. Drops delayed messages."""
         self.steps.clear()
         self.delayed.clear()
         term = max(self.leaders)
@@ -146,7 +150,8 @@ class Scenario(BaseCluster[Any]):
     def delay(self, *types: str) -> None:
         """Holds back future messages of these types until `release`.
 
-        Pre-votes are exempt, as is an append_entries without an entry from the sender's term.
+        Pre-votes are never held back. An append_entries is held back only if it carries an entry
+        from the sender's current term.
         """
         self.delayed_types = types
 
@@ -158,7 +163,7 @@ class Scenario(BaseCluster[Any]):
         """Delivers the delayed messages from these senders (by default, all), in order."""
         released = [m for m in self.delayed if m["src"] in (senders or self.ids)]
         for _, group in groupby(released, name_message):
-            copies = [*group]  # one broadcast
+            copies = [*group]  # the same message, sent to several peers
             self.delayed = [m for m in self.delayed if m not in copies]
             self._record_message(Kind.RELEASE, "finally arrived", copies[0])
             for message in copies:
@@ -177,7 +182,8 @@ class Scenario(BaseCluster[Any]):
     def elect(self, node_id: str) -> None:
         """Makes a server campaign until its term exceeds that of every server it can reach.
 
-        A leader whose heartbeats should have prevented the election is shown as having stalled.
+        If a leader can still reach its followers, its heartbeats would normally prevent this
+        election. To explain why they did not, a step reports that the leader stalled.
         """
         reachable = [id for id in self.rafts if not self.is_cut(node_id, id)]
         for id in self.rafts:
@@ -207,7 +213,7 @@ class Scenario(BaseCluster[Any]):
         self.deliver()
 
     def read(self, node_id: str, client: str = "A client") -> None:
-        """Has a client read x. `client` is how the step refers to it."""
+        """Has a client read x. `client` is the name by which the step's text refers to it."""
         self._record(Kind.REQUEST, f"asked {node_id} to read x", client)
         self.read_node = node_id
         self._invoke(node_id, {"type": "read", "key": 1})
@@ -241,7 +247,7 @@ class Scenario(BaseCluster[Any]):
         return max(int(server.term) for server in self.rafts.values())
 
     def _settle(self) -> None:
-        """If the last read was rejected, elects a leader where needed and retries it there."""
+        """If the last read failed for lack of a leader, retries it at one, elected if necessary."""
         if self.history[-1].error == UNAVAILABLE:
             candidates = cycle([id for id in self.ids if self._view(id).role != "leader"])
             while self.latest_term not in self.leaders:
@@ -295,7 +301,7 @@ class Scenario(BaseCluster[Any]):
     def _record(
         self, kind: Kind, action: str, *subjects: str, violation: Invariant | None = None
     ) -> None:
-        """Adds a step. Consecutive servers that do the same thing share one."""
+        """Adds a step, or merges it into the previous one if another server just did the same."""
         if self.steps and self.steps[-1].action == action:
             if {*subjects} <= {*self.steps[-1].subjects}:
                 return
@@ -321,7 +327,7 @@ class Scenario(BaseCluster[Any]):
             return
         self.false_acks.add((leader, conflicts))
         if (self.steps[-1].kind, self.steps[-1].subjects) == (Kind.FALSE_ACK, (follower,)):
-            self.steps.pop()  # the new step covers a longer prefix
+            self.steps.pop()  # superseded by the new step, which covers more of the log
         ours, theirs = map(name_entries, zip(*conflicts, strict=True))
         conflict = f"has {ours} where {leader} has {theirs}"
         action = f"acknowledged {leader}'s log up to index {end}, but {conflict}"
@@ -395,7 +401,7 @@ class Scenario(BaseCluster[Any]):
             self._record_violation(Invariant.LINEARIZABILITY, f"{result}, but {fact}", "The client")
 
     def _end_turn(self, node_id: str) -> None:
-        """Records and checks what a server did in a turn, before its messages are sent."""
+        """Records and checks what a server just did. Runs before the server's messages are sent."""
         old, new = self.steps[-1].servers[node_id], self._view(node_id)
         if old:
             kind, action = describe_turn(node_id, old, new)
@@ -447,7 +453,7 @@ class RaftScenario(Scenario):
         lease_reads: bool = False,
     ) -> None:
         self.folder, self.pre_votes, self.lease_reads = folder, pre_votes, lease_reads
-        self.first_request: Body = {}  # client c1's, kept for `retry`
+        self.first_request: Body = {}  # the request of client c1, which `retry` resends
         super().__init__(module, size, elected)
 
     def make_server(self, node_id: str, node: InProcessNode) -> Any:
@@ -476,7 +482,7 @@ class RaftScenario(Scenario):
             self._record(Kind.WAIT, "passed, with heartbeats on all working links", "Time")
 
     def wait_for_leader(self) -> None:
-        """Advances the clock until a second term has a leader."""
+        """Advances the clock until the scenario's second leader has been elected."""
         self.until(lambda: len(self.leaders) > 1)
 
     def compact(self, node_id: str) -> None:
@@ -488,7 +494,11 @@ class RaftScenario(Scenario):
             self.nodes[node_id]._turn(server.snapshots.compact_log)
 
     def campaign(self, node_id: str) -> None:
-        """Makes a server start an election. Without leases, first waits out leader stickiness."""
+        """Makes a server start an election.
+
+        Unless the scenario is about leases, the clock first advances until every server's leader
+        stickiness has expired, so that the servers are free to vote.
+        """
         if not self.lease_reads:
             self.time = max(self.time + 0.1, *(each.sticky_until for each in self.rafts.values()))
         server = self.rafts[node_id]
@@ -499,7 +509,8 @@ class RaftScenario(Scenario):
 
     def elect(self, node_id: str) -> None:
         for server in self.rafts.values():
-            server.forwarder.forwarded.clear()  # keeps earlier requests out of the new leader's log
+            # Otherwise the servers would forward their earlier requests again to the new leader.
+            server.forwarder.forwarded.clear()
         super().elect(node_id)
 
     def heartbeat(self, node_id: str) -> None:
@@ -509,7 +520,8 @@ class RaftScenario(Scenario):
 
     def _settle(self) -> None:
         """Waits while the servers forward the pending requests to the leader."""
-        # Forwarding a completed request again would add a log entry that no step accounts for.
+        # Drop the requests that already have a reply. Forwarding them again would add log entries
+        # that would confuse the reader of the page.
         for server in self.rafts.values():
             forwarded = server.forwarder.forwarded
             server.forwarder.forwarded = deque(r for r in forwarded if r[1].client in self.pending)
@@ -519,7 +531,8 @@ class RaftScenario(Scenario):
 
     def request(self, node_id: str, body: Body, client: str = "c1") -> int:
         if body["type"] == "write" and (self.delayed_types or self.delayed):
-            # A leader batches entries for a follower that has not replied. Skip that wait.
+            # A leader waits briefly before sending more entries to a follower that has not replied.
+            # Advance the clock past that delay, so that this write is sent at once.
             self.time += raft.BATCH_FRACTION * raft.MIN_TIMEOUT
         msg_id = super().request(node_id, body, client)
         if client == "c1":
@@ -527,7 +540,8 @@ class RaftScenario(Scenario):
         return msg_id
 
     def deliver(self) -> None:
-        World.deliver(self)  # raft.py replicates new entries without waiting for a timer
+        # Bypass Scenario.deliver: unlike tutorial.py, raft.py sends new entries without a timer.
+        World.deliver(self)
 
     def step(self) -> None:
         message = self.mail[0]
@@ -556,5 +570,8 @@ class RaftScenario(Scenario):
 
 
 def fixed_random(fraction: float) -> Any:
-    """Returns a fake Random. The server with the lower fraction always times out first."""
+    """Returns a fake Random whose `uniform(a, b)` is always this fraction of the way from a to b.
+
+    Giving each server a different fraction fixes the order in which they time out.
+    """
     return SimpleNamespace(uniform=lambda a, b: a + (b - a) * fraction, getrandbits=lambda bits: 7)
