@@ -107,7 +107,7 @@ def is_legal(order: Iterable[Transition]) -> bool:
         end = transition.operation.end_index
         if (end is not None and end < latest_start) or not transition.allows(state):
             return False
-        latest_start = max(latest_start, transition.operation.start_index)
+        latest_start = max(latest_start, transition.operation.invocation.index)
         state = state if transition.next_state is None else transition.next_state
     return True
 

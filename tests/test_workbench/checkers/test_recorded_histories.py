@@ -17,7 +17,7 @@ import pytest
 from support.diagnostics import record_of
 from support.findings import RENDERING_FAILED
 from workbench.model.edn import dumps
-from workbench.model.history import Op, client_events, paired
+from workbench.model.history import Op, client_events, completed_operations
 from workbench.model.options import Settings
 from workbench.model.verdict import Results, get_in
 from workbench.report.diagnostics import rendered
@@ -99,7 +99,7 @@ def crash_is_avoided(row: dict[str, str], ops: list[Op]) -> bool:
 
     That is the case if operations were still in progress, or a kafka poll returned an empty list.
     """
-    is_truncated = len([*paired(client_events(ops))]) < sum(
+    is_truncated = len([*completed_operations(client_events(ops))]) < sum(
         op.type == "invoke" for op in client_events(ops)
     )
     return is_truncated or row["error"] == "IndexOutOfBoundsException"

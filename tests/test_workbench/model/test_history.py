@@ -8,7 +8,7 @@ import pytest
 
 from support.histories import events
 from workbench.model.edn import Keyword
-from workbench.model.history import HistoryError, by_key, operations, paired, shorten
+from workbench.model.history import HistoryError, by_key, completed_operations, operations, shorten
 
 
 def test_pairs_invocations_with_completions() -> None:
@@ -24,7 +24,7 @@ def test_pairs_invocations_with_completions() -> None:
         (2, "invoke", "write", 4),
     )
     summaries = [
-        (str(op), op.type, op.start_index, op.end_index, op.error) for op in operations(ops)
+        (str(op), op.type, op.invocation.index, op.end_index, op.error) for op in operations(ops)
     ]
     assert summaries == [
         ("read 3", "ok", 0, 3, None),
@@ -33,7 +33,7 @@ def test_pairs_invocations_with_completions() -> None:
         ("read nil", "info", 5, None, Keyword("net-timeout")),
         ("write 4", "info", 8, None, None),
     ]
-    pairs = [(op.index, invocation.index) for op, invocation in paired(ops)]
+    pairs = [(op.completion.index, op.invocation.index) for op in completed_operations(ops)]
     assert pairs == [(2, 1), (3, 0), (6, 4), (7, 5)]
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from support.histories import MISMATCH, written
 from workbench.model.edn import Keyword
-from workbench.model.history import HistoryError, Op, operations, paired
+from workbench.model.history import HistoryError, Op, completed_operations, operations
 from workbench.store.history import histories, read_history, to_edn, to_txt
 
 # As written by Maelstrom 0.2.4. Keys can appear in any order, and there may be extra ones.
@@ -103,9 +103,9 @@ def test_reads_one_history_per_line(tmp_path: Path) -> None:
 @pytest.mark.parametrize("entries", ["", ":process 0,", ":f :txn,", ":process 0, :f :txn,"])
 def test_reads_transactions_as_in_elles_readme(tmp_path: Path, entries: str) -> None:
     path = written(tmp_path, f"{{{entries} :type :ok, :value [[:append 1 1] [:r 2 [1]]]}}")
-    ((op, invocation),) = paired(read_history(path))
-    assert (op.process, op.f, op) == (0, "txn", invocation)
-    assert len(operations([op])) == 1
+    (op,) = completed_operations(read_history(path))
+    assert (op.process, op.f, op.completion) == (0, "txn", op.invocation)
+    assert len(operations([op.completion])) == 1
 
 
 EVENTS = (

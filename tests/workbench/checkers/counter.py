@@ -17,7 +17,14 @@ from dataclasses import replace
 from typing import Any
 
 from workbench.model.finding import Finding
-from workbench.model.history import HistoryError, Op, client_events, paired, show, to_map
+from workbench.model.history import (
+    HistoryError,
+    Op,
+    client_events,
+    completed_operations,
+    show,
+    to_map,
+)
 from workbench.model.verdict import Verdict, reason
 
 MAX_RANGES = 100_000  # each add with an unknown outcome can double the number of ranges
@@ -73,7 +80,7 @@ def _acceptable_ranges(definite_sum: int, possible: list[int]) -> list[Range] | 
 
 def _out_of_bounds_reads(ops: Sequence[Op]) -> Iterator[Finding]:
     events = client_events(ops)
-    failed = {invocation.index for op, invocation in paired(events) if op.type == "fail"}
+    failed = {op.invocation.index for op in completed_operations(events) if op.type == "fail"}
     low = high = 0
     for op in events:
         if (op.f, op.type) == ("add", "invoke") and op.index not in failed:

@@ -9,27 +9,28 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from workbench.model.history import Op, client_events, paired
+from workbench.model.history import Op, client_events, completed_operations
 from workbench.model.verdict import Verdict, get_in, reason
 
 
 def check(ops: Sequence[Op]) -> Verdict:
     """Checks an echo history."""
-    pairs = list(paired(client_events(ops)))
+    operations = list(completed_operations(client_events(ops)))
     errors, findings = [], []
-    for completion, invocation in pairs:
-        sent, received = invocation.value, _payload(completion)
+    for operation in operations:
+        completion = operation.completion
+        sent, received = operation.invocation.value, _payload(completion)
         if completion.type == "fail":
             errors.append(["Expected a message with :echo", sent, "But received", completion.error])
         elif completion.type == "ok" and received != sent:
             errors.append(["Expected a message with :echo", sent, "But received", completion.value])
             findings.append(reason("echo-mismatch", completion, values=[sent, received]))
     if findings:
-        is_swapped = findings[0].values[1] in [invocation.value for _, invocation in pairs]
+        is_swapped = findings[0].values[1] in [each.invocation.value for each in operations]
         findings[0] = findings[0].with_details(is_swapped=is_swapped)
-    failures = sum(completion.type == "fail" for completion, _ in pairs)
-    if 0 < failures < len(pairs):  # if all failed, the stats checker reports it
-        findings.append(reason("echo-failed", failures=failures, total=len(pairs)))
+    failures = sum(each.type == "fail" for each in operations)
+    if 0 < failures < len(operations):  # if all failed, the stats checker reports it
+        findings.append(reason("echo-failed", failures=failures, total=len(operations)))
     return Verdict.of(not errors, {"errors": errors}, findings)
 
 

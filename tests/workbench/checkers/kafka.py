@@ -44,7 +44,14 @@ from workbench.checkers.elle.graph import WR, Dependency, Graph, cycle_anomalies
 from workbench.clock import SECOND
 from workbench.model.edn import Keyword, identity, keyed
 from workbench.model.finding import Finding
-from workbench.model.history import HistoryError, Op, Pair, client_events, paired, show
+from workbench.model.history import (
+    HistoryError,
+    Op,
+    Operation,
+    client_events,
+    completed_operations,
+    show,
+)
 from workbench.model.verdict import Verdict, reason, type_change
 
 ALLOWED_ERRORS = {"int-send-skip"}
@@ -148,7 +155,7 @@ class KafkaHistory:
 
     def __init__(self, ops: list[Op]) -> None:
         self.ops = ops
-        invocations = {op.index: invocation for op, invocation in paired(ops)}
+        invocations = {each.completion.index: each.invocation for each in completed_operations(ops)}
         self.events = [
             KafkaOp(op, invocations.get(op.index, op), *_parse_micro_ops(op))
             for op in ops
@@ -379,7 +386,7 @@ def _consecutive_events(history: KafkaHistory, f: str) -> Iterator[tuple[KafkaOp
 
 def _cycles(history: KafkaHistory) -> Iterator[Finding]:
     """Yields cycles of wr edges, from a send to the polls of its message, and real-time edges."""
-    graph = Graph((Pair(event.op, event.invocation) for event in history.completions), [WR])
+    graph = Graph((Operation(each.invocation, each.op) for each in history.completions), [WR])
     for (key, message), pollers in history.pollers.items():
         if sender := history.sender.get((key, message)):
             for poller in pollers:

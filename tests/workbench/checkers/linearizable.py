@@ -214,7 +214,7 @@ class Register:
         self.known = sorted(known, key=lambda each: _end(each.operation))
         self.pending = [each for each in self.transitions if _is_pending(each.operation)]
         # For each known operation: how many pending operations were invoked before it completed.
-        starts = [each.operation.start_index for each in self.pending]
+        starts = [each.operation.invocation.index for each in self.pending]
         self.pending_count = [bisect(starts, _end(each.operation)) for each in self.known]
 
     def value(self, state: State) -> Any:
@@ -313,11 +313,15 @@ def _candidates(known: list[Transition], limit: int) -> list[list[int]]:
     These are the level's own operation, and later ones that were invoked before it completed. The
     final level has none. Returns [] if there are more than `limit` in total.
     """
-    uninvoked = sorted(range(len(known)), key=lambda index: -known[index].operation.start_index)
+    uninvoked = sorted(
+        range(len(known)), key=lambda index: -known[index].operation.invocation.index
+    )
     invoked: set[int] = set()
     candidates = []
     for level, transition in enumerate(known):
-        while uninvoked and known[uninvoked[-1]].operation.start_index < _end(transition.operation):
+        while uninvoked and known[uninvoked[-1]].operation.invocation.index < _end(
+            transition.operation
+        ):
             invoked.add(uninvoked.pop())
         limit -= len(invoked)
         if limit < 0:
@@ -452,18 +456,22 @@ def _stale_read(
         for each in register.transitions
         if each.next_state is not None
         and failed.allows(each.next_state)
-        and each.operation.start_index < _end(read)
+        and each.operation.invocation.index < _end(read)
     ]
     if read.f != "read" or not (source_ends or failed.allows(register.initial)):
         return None
     last_source_end = max(source_ends, default=-1)
     for path in paths:
         write = path.last_write()
-        if write and last_source_end < write.start_index and _end(write) < read.start_index:
+        if (
+            write
+            and last_source_end < write.invocation.index
+            and _end(write) < read.invocation.index
+        ):
             return Finding(
                 "stale-read",
                 values=[read.value, register.value(path.state)],
-                events=[read.start_index, write.start_index],
+                events=[read.invocation.index, write.invocation.index],
                 details={"case": "absent"} if read.type == "fail" else {},
             )
     return None
@@ -483,20 +491,22 @@ def _non_linearizable(register: Register, level: int, paths: Sequence[Linearizat
     states = []
     for path in paths:
         origin = (path.last_write(), _witness(path, op)) if len(paths) <= 2 else ()
-        states.append([register.value(path.state), *(each.start_index for each in origin if each)])
+        states.append(
+            [register.value(path.state), *(each.invocation.index for each in origin if each)]
+        )
     involved = [index for _, *indices in states for index in indices]
     if failed_write := _failed_source(register, op):
-        involved.append(failed_write.start_index)
+        involved.append(failed_write.invocation.index)
     arguments = op.value if op.f == "cas" else [op.value]
     return Finding(
         "non-linearizable",
         values=[*arguments, *(value for value, *_ in states)],
-        events=[op.start_index, *involved],
+        events=[op.invocation.index, *involved],
         details={
             "case": "mismatch" if failed.negated else "absent" if op.type == "fail" else op.f,
             "states": states,
             "unknown_writes": unknown_writes,
-            "failed_write": failed_write and failed_write.start_index,
+            "failed_write": failed_write and failed_write.invocation.index,
         },
     )
 
@@ -507,13 +517,13 @@ def _witness(path: Linearization, op: Operation) -> Operation | None:
     Returns None if the write itself had completed by then, and so needs no witness.
     """
     write = path.last_write()
-    if not write or _end(write) < op.start_index:
+    if not write or _end(write) < op.invocation.index:
         return None
     since_write = takewhile(lambda link: link.transitions[0].operation is not write, path.links())
     observers = (
         each.operation for link in since_write for each in link.transitions if not each.negated
     )
-    return next((observer for observer in observers if _end(observer) < op.start_index), None)
+    return next((observer for observer in observers if _end(observer) < op.invocation.index), None)
 
 
 def _failed_source(register: Register, op: Operation) -> Operation | None:
@@ -522,7 +532,7 @@ def _failed_source(register: Register, op: Operation) -> Operation | None:
     if op.type != "ok" or op.f == "write" or register.is_written(value):
         return None
     for other in register.operations:
-        if other.type != "fail" or other.f == "read" or other.start_index >= _end(op):
+        if other.type != "fail" or other.f == "read" or other.invocation.index >= _end(op):
             continue
         did_not_match = error_code(other.error) in {None, *NOT_FOUND_ERRORS, *MISMATCH_ERRORS}
         if other.f == "cas" and did_not_match:
@@ -557,12 +567,12 @@ def _knossos_results(analysis: Analysis) -> Results:
 
 def _knossos_config(register: Register, path: Linearization, end_index: float) -> Results:
     """Describes the end of a path, with the pending operations invoked before `end_index`."""
-    linearized = {each.operation.start_index: each.operation for each in path.backwards()}
+    linearized = {each.operation.invocation.index: each.operation for each in path.backwards()}
     last_ok = next((op for op in linearized.values() if op.type == "ok"), None)
     pending = [
         _knossos_op(op)
         for op in (each.operation for each in register.pending)
-        if op.start_index < end_index and op.start_index not in linearized
+        if op.invocation.index < end_index and op.invocation.index not in linearized
     ]
     model = TaggedMap("knossos.model.CASRegister", keyed({"value": register.values[path.state]}))
     return keyed({"model": model, "last-op": last_ok and _knossos_op(last_ok), "pending": pending})
@@ -577,7 +587,7 @@ def _knossos_op(op: Operation) -> Results:
             "type": Keyword("invoke" if is_pending else op.type),
             "f": Keyword(op.f),
             "value": op.value,
-            "index": op.start_index if is_pending else op.end_index,
+            "index": op.invocation.index if is_pending else op.end_index,
             "time": op.start if is_pending else op.end,
         }
     )

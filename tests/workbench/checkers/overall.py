@@ -21,7 +21,7 @@ from workbench.checkers import raft
 from workbench.clock import Interrupted, interruptible
 from workbench.model.edn import Keyword, keyed
 from workbench.model.finding import Code, Finding
-from workbench.model.history import HistoryError, Op, client_events, paired, show
+from workbench.model.history import HistoryError, Op, client_events, completed_operations, show
 from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Record
 from workbench.model.verdict import UNKNOWN, VALID, Results, Verdict, combine_validity, reason
@@ -58,7 +58,7 @@ def history_verdict(workload: Checker, ops: Sequence[Op], stopped_early: bool = 
     names = dict.fromkeys(op.f for op in client_events(ops))
     if unsupported := ", ".join(f for f in names if not workload.supports(f)):
         raise HistoryError(f"the workload {workload.name} has no operation {unsupported}")
-    completions = [completion for completion, _ in paired(client_events(ops))]
+    completions = [operation.completion for operation in completed_operations(ops)]
     verdict = workload.check(ops)
     if stopped_early and workload.final_operation and verdict.valid is False:
         findings = [each for each in verdict.findings if each.code not in NEEDS_FINAL_READS]

@@ -36,10 +36,10 @@ from workbench.model.finding import Finding
 from workbench.model.history import (
     HistoryError,
     Op,
-    Pair,
+    Operation,
     by_key,
     client_events,
-    paired,
+    completed_operations,
     show,
     to_map,
 )
@@ -57,8 +57,8 @@ class Element:
     value: Any
     add: Op  # the invocation
     known: Op | None = None
-    last_present: Pair | None = None
-    last_absent: Pair | None = None
+    last_present: Operation | None = None
+    last_absent: Operation | None = None
 
     @property
     def outcome(self) -> str:
@@ -75,7 +75,7 @@ class Element:
         last = self.last_absent if self.outcome == "stable" else self.last_present
         if last is None or self.known is None:
             return 0
-        return max(0, last.invocation.time + 1 - self.known.time) // MILLISECOND
+        return max(0, last.start + 1 - self.known.time) // MILLISECOND
 
 
 def check(ops: Sequence[Op]) -> Verdict:
@@ -100,8 +100,8 @@ def check(ops: Sequence[Op]) -> Verdict:
 
 def _check_set(ops: Sequence[Op]) -> Verdict:
     by_value = {identity(op.value): Element(op.value, op) for op in ops if _is_add_invocation(op)}
-    oks = [pair for pair in paired(ops) if pair.completion.type == "ok"]
-    reads = [pair for pair in oks if pair.invocation.f == "read"]
+    oks = [each for each in completed_operations(ops) if each.type == "ok"]
+    reads = [each for each in oks if each.f == "read"]
     _mark_known(by_value, oks)
     _mark_last_reads(by_value, reads)
 
@@ -145,10 +145,10 @@ def _values_read(op: Op) -> list[Any]:
     return [identity(value) for value in values]
 
 
-def _mark_known(elements: dict[Any, Element], oks: Sequence[Pair]) -> None:
+def _mark_known(elements: dict[Any, Element], oks: Sequence[Operation]) -> None:
     """Sets each element's `known`."""
     remaining = set(elements)
-    for op, _ in oks:
+    for op in (each.completion for each in oks):
         if op.f != "read" and op.f not in ADD_OPERATIONS:
             continue
         values = _values_read(op) if op.f == "read" else [identity(op.value)]
@@ -158,7 +158,7 @@ def _mark_known(elements: dict[Any, Element], oks: Sequence[Pair]) -> None:
                 remaining.discard(value)
 
 
-def _mark_last_reads(elements: dict[Any, Element], reads: Sequence[Pair]) -> None:
+def _mark_last_reads(elements: dict[Any, Element], reads: Sequence[Operation]) -> None:
     """Sets each element's `last_present` and `last_absent`.
 
     Reads are visited in reverse, so each field is set once and most reads cost only set operations.
@@ -204,9 +204,9 @@ def _unexpected_elements(ops: Sequence[Op]) -> Iterator[Finding]:
         yield warning("unexpected-element", op, values=[value], **type_change(value, added))
 
 
-def _repeated_element(reads: Sequence[Pair]) -> Iterator[Finding]:
+def _repeated_element(reads: Sequence[Operation]) -> Iterator[Finding]:
     """Yields a warning for the first read that returned an element more than once."""
-    for read, _ in reads:
+    for read in (each.completion for each in reads):
         values = _values_read(read)
         if len(set(values)) < len(values):
             value, times = Counter(values).most_common(1)[0]
@@ -214,16 +214,16 @@ def _repeated_element(reads: Sequence[Pair]) -> Iterator[Finding]:
             return
 
 
-def _late_element(elements: Sequence[Element], reads: Sequence[Pair]) -> Iterator[Finding]:
+def _late_element(elements: Sequence[Element], reads: Sequence[Operation]) -> Iterator[Finding]:
     """Yields a warning for the first final read that misses an element known before it began."""
-    for read, invocation in reads:
-        if not invocation.extra("final?"):
+    for read in reads:
+        if not read.invocation.extra("final?"):
             continue
-        values = set(_values_read(read))
+        values = set(_values_read(read.completion))
         for element in elements:
-            known = element.known
-            if known and known.index < invocation.index and identity(element.value) not in values:
-                yield warning("late-element", known, read, values=[element.value])
+            known, start = element.known, read.invocation.index
+            if known and known.index < start and identity(element.value) not in values:
+                yield warning("late-element", known, read.completion, values=[element.value])
                 return
 
 

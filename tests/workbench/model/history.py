@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple
+from typing import Any
 
 from workbench.model import edn
 from workbench.model.edn import Keyword
@@ -44,30 +44,54 @@ class Op:
         return self.extras.get(Keyword(name)) if self.extras else None
 
 
-class Pair(NamedTuple):
-    """The two events of a completed operation."""
-
-    completion: Op
-    invocation: Op
-
-
 @dataclass(frozen=True, slots=True)
 class Operation:
     """An invocation with its completion."""
 
-    process: int | str
-    f: str
-    value: Any  # the result of an ok read, otherwise the argument
-    type: str  # "ok", "fail" or "info"
-    start: int  # ns
-    end: int  # ns; when the client received the reply or timed out
-    start_index: int
-    end_index: int | None  # None for "info": it may still take effect
-    error: Any = None
+    invocation: Op
+    completion: Op
+
+    @property
+    def process(self) -> int | str:
+        return self.invocation.process
+
+    @property
+    def f(self) -> str:
+        return self.invocation.f
+
+    @property
+    def type(self) -> str:
+        """One of "ok", "fail" and "info"."""
+        return self.completion.type
+
+    @property
+    def value(self) -> Any:
+        """The result if the operation returned one, otherwise its argument."""
+        has_result = self.type == "ok" and self.f not in ("write", "cas")
+        return (self.completion if has_result else self.invocation).value
+
+    @property
+    def start(self) -> int:
+        """When the client sent the request, in ns."""
+        return self.invocation.time
+
+    @property
+    def end(self) -> int:
+        """When the client received the reply or timed out, in ns."""
+        return self.completion.time
+
+    @property
+    def end_index(self) -> int | None:
+        """The index of the completion. None for "info", which may still take effect later."""
+        return None if self.type == "info" else self.completion.index
 
     @property
     def latency(self) -> int:
         return self.end - self.start
+
+    @property
+    def error(self) -> Any:
+        return self.completion.error
 
     def __str__(self) -> str:
         """Returns, for example, `write 1`, `cas 2 to 3` or, with a key, `cas [0 [2 3]]`."""
@@ -111,8 +135,10 @@ def show(value: Any, length: int = MAX_VALUE_CHARS) -> str:
     return shorten(edn.dumps(value), length)
 
 
-def paired(ops: Iterable[Op], pending: dict[int | str, Op] | None = None) -> Iterator[Pair]:
-    """Pairs each client completion with its invocation.
+def completed_operations(
+    ops: Iterable[Op], pending: dict[int | str, Op] | None = None
+) -> Iterator[Operation]:
+    """Yields the clients' operations in order of completion, without those still outstanding.
 
     `pending` maps each process to its outstanding invocation; pass the same dict again to process
     a history incrementally. Raises HistoryError for a completion without an invocation, except in
@@ -129,7 +155,7 @@ def paired(ops: Iterable[Op], pending: dict[int | str, Op] | None = None) -> Ite
                     f"process {op.process} completes a {op.f} at index {op.index} without a "
                     "matching invocation"
                 )
-            yield Pair(op, invocation)
+            yield Operation(invocation, op)
 
 
 def operations(ops: Iterable[Op], until: int = 0) -> list[Operation]:
@@ -139,35 +165,18 @@ def operations(ops: Iterable[Op], until: int = 0) -> list[Operation]:
     HistoryError for a completion without an invocation, or a cas whose value is not a pair.
     """
     events = list(ops)
-    completions = {invocation.index: op for op, invocation in paired(events)}
-    result = []
-    for op in events:
-        if completion := completions.get(op.index):
-            result.append(_operation(op, completion))
-        elif op.type == "invoke":
-            result.append(_operation(op, Op(op.process, "info", op.f, None, until, 0)))
+    completed = {each.invocation.index: each for each in completed_operations(events)}
+    result = [
+        completed.get(op.index) or Operation(op, Op(op.process, "info", op.f, None, until, 0))
+        for op in events
+        if op.index in completed or op.type == "invoke"
+    ]
+    for op in (operation.invocation for operation in result):
+        if op.f == "cas" and not _is_pair(op.value):
+            raise HistoryError(
+                f"the value of the cas at index {op.index} must be [from to], not {show(op.value)}"
+            )
     return result
-
-
-def _operation(invocation: Op, completion: Op) -> Operation:
-    if invocation.f == "cas" and not _is_pair(invocation.value):
-        raise HistoryError(
-            f"the value of the cas at index {invocation.index} must be [from to], "
-            f"not {show(invocation.value)}"
-        )
-    # The invocation has the argument, the completion has the result.
-    has_result = completion.type == "ok" and invocation.f not in ("write", "cas")
-    return Operation(
-        invocation.process,
-        invocation.f,
-        value=completion.value if has_result else invocation.value,
-        type=completion.type,
-        start=invocation.time,
-        end=completion.time,
-        start_index=invocation.index,
-        end_index=None if completion.type == "info" else completion.index,
-        error=completion.error,
-    )
 
 
 def client_events(ops: Iterable[Op]) -> list[Op]:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Generic, TypeVar
 
 from workbench.model.finding import Finding, Severity
-from workbench.model.history import Op, Pair, client_events, paired, shorten
+from workbench.model.history import Op, Operation, completed_operations, shorten
 from workbench.model.journal import Envelope, Journal
 from workbench.model.options import Options
 from workbench.model.protocol import SERVICE_TYPES
@@ -205,15 +205,14 @@ class Record:
         return {op.index: op for op in self.history}
 
     @CachedQuery
-    def operations(self) -> dict[int, Pair]:
+    def operations(self) -> dict[int, Operation]:
         """The completed operations, each under the indices of both its events."""
-        pairs = [*paired(client_events(self.history))]
-        return {op.index: pair for pair in pairs for op in pair}
+        completed = completed_operations(self.history)
+        return {op.index: each for each in completed for op in (each.invocation, each.completion)}
 
     def last_call_of(self, end: Op) -> Call | None:
         """Returns the last request sent for the operation whose completion is `end`."""
-        _, invocation = self.operations[end.index]
-        messages = self.sent_by(self.client_of(end), invocation.time, end.time)
+        messages = self.sent_by(self.client_of(end), self.operations[end.index].start, end.time)
         calls = [self.calls[message.id] for message in messages if message.id in self.calls]
         return calls[-1] if calls else None
 

@@ -12,7 +12,7 @@ from datetime import datetime, timezone
 from statistics import median_low
 
 from workbench.clock import SECOND, milliseconds, now
-from workbench.model.history import Op, outcome, paired, shorten
+from workbench.model.history import Op, completed_operations, outcome, shorten
 from workbench.model.journal import show_json
 from workbench.model.protocol import Aborted, Message
 from workbench.model.record import Record
@@ -151,10 +151,10 @@ class Progress(Observer):
         """Returns the progress line, `elapsed` ns into the run."""
         events = self._record.history[self._events_read :]
         self._events_read += len(events)
-        for op, invocation in paired(events, self._invocations):
+        for op in completed_operations(events, self._invocations):
             self._completions[outcome(op)] += 1
             if op.type == "ok":
-                self._latencies.append(op.time - invocation.time)
+                self._latencies.append(op.latency)
         seconds, total = elapsed / SECOND, self._completions.total()
         parts = [f"{seconds:.0f} of {self._record.options.time_limit:g} s", f"{total:,} operations"]
         if total and seconds:

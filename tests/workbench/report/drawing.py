@@ -85,7 +85,7 @@ def describe_operation(op: Operation) -> str:
     return (
         f"process {op.process}: {shorten(str(op))}\n"
         f"{outcome(op)} after {milliseconds(op.latency)} ms{error}\n"
-        f"invoked at {seconds(op.start)} s (event {op.start_index})"
+        f"invoked at {seconds(op.start)} s (event {op.invocation.index})"
     )
 
 
@@ -178,7 +178,7 @@ def _draw_linearizations(analysis: Analysis, record: Record) -> str:
     ops = _relevant_operations(analysis, failed)
     extents = _horizontal_extents(ops)
     track_right = max(right for _, right in extents.values())
-    clients = {op.process: fields.event(op.start_index).client for op in ops}
+    clients = {op.process: fields.event(op.invocation.index).client for op in ops}
     tops = {}
     for process in sorted(clients, key=int):
         tops[process], middle = y, y + BOX_HEIGHT / 2
@@ -186,7 +186,7 @@ def _draw_linearizations(analysis: Analysis, record: Record) -> str:
         drawing.arrow([(TRACK_LEFT, middle), (track_right, middle)], "track")
         y += TRACK_HEIGHT
     for op in ops:
-        left, right = extents[op.start_index]
+        left, right = extents[op.invocation.index]
         classes = f"{op.type} bad" if op == failed else op.type
         drawing.box(left, tops[op.process], right - left, classes, describe_operation(op))
 
@@ -194,7 +194,7 @@ def _draw_linearizations(analysis: Analysis, record: Record) -> str:
     for number, path in enumerate(analysis.final_paths, 1):
         offset = BOX_HEIGHT - 16 + 12 * number / len(analysis.final_paths)  # keeps paths apart
         # Each linearization point lies within its operation, and after the previous point.
-        earliest = [extents[step.operation.start_index][0] + STEP_SPACING for step in path]
+        earliest = [extents[step.operation.invocation.index][0] + STEP_SPACING for step in path]
         xs = accumulate(earliest, lambda previous, x: max(previous + STEP_SPACING, x))
         ys = [tops[step.operation.process] + offset for step in path]
         for step, segment in zip(path[1:], pairwise(zip(xs, ys, strict=True)), strict=True):
@@ -207,7 +207,7 @@ def _draw_linearizations(analysis: Analysis, record: Record) -> str:
         )
         y = drawing.text(MARGIN, y, caption)
     for op in ops:  # drawn last, so that no arrow covers them
-        drawing.text(extents[op.start_index][0] + 8, tops[op.process], _label(op))
+        drawing.text(extents[op.invocation.index][0] + 8, tops[op.process], _label(op))
     return drawing.svg()
 
 
@@ -217,13 +217,13 @@ def _label(op: Operation) -> str:
 
 def _relevant_operations(analysis: Analysis, failed: Operation) -> list[Operation]:
     """Selects the operations on the final paths, and the ok ones concurrent with `failed`."""
-    on_paths = {step.operation.start_index for path in analysis.final_paths for step in path}
-    start, end = failed.start_index, failed.end_index or 0
+    on_paths = {step.operation.invocation.index for path in analysis.final_paths for step in path}
+    start, end = failed.invocation.index, failed.end_index or 0
     return [
         op
         for op in analysis.operations
-        if op.start_index in on_paths
-        or (op.type == "ok" and op.start_index < end and (op.end_index or 0) > start)
+        if op.invocation.index in on_paths
+        or (op.type == "ok" and op.invocation.index < end and (op.end_index or 0) > start)
     ]
 
 
@@ -233,18 +233,18 @@ def _horizontal_extents(ops: Sequence[Operation]) -> dict[int, tuple[float, floa
     The edges preserve the order of events, and each box is wide enough for its label. Operations
     with an unknown outcome extend to the right margin.
     """
-    events = {op.start_index: op for op in ops}
+    events = {op.invocation.index: op for op in ops}
     events |= {op.end_index: op for op in ops if op.end_index is not None}
     extents: dict[int, tuple[float, float]] = {}
     x = float(TRACK_LEFT)
     for index, op in sorted(events.items()):
         x += EVENT_SPACING
-        left, right = extents.get(op.start_index, (x, x + CHAR_WIDTH * len(_label(op)) + 16))
+        left, right = extents.get(op.invocation.index, (x, x + CHAR_WIDTH * len(_label(op)) + 16))
         if index == op.end_index:
             x = right = max(x, right)
-        extents[op.start_index] = left, right
+        extents[op.invocation.index] = left, right
     margin = max(right for _, right in extents.values()) + EVENT_SPACING
     for op in ops:
         if op.end_index is None:
-            extents[op.start_index] = extents[op.start_index][0], margin
+            extents[op.invocation.index] = extents[op.invocation.index][0], margin
     return extents

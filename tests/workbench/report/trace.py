@@ -81,7 +81,7 @@ def failed_operation_trace(record: Record) -> list[Line]:
     times = [message.sent_at for message in record.messages]
     candidates = []
     for completion in [op for op in failed if op.f not in ok_kinds] or failed:
-        start = record.operations[completion.index].invocation.time
+        start = record.operations[completion.index].start
         first, last = bisect_left(times, start), bisect_right(times, completion.time)
         if first < last:
             candidates.append(record.messages[first:last])
@@ -294,21 +294,21 @@ def _missing_value(record: Record) -> Iterator[Line]:
 
     The write and the read are the first and the last operation of the witness.
     """
-    pairs, nodes = witness.operations(record), witness.nodes(record)
-    if len(pairs) < 2 or nodes[0] == nodes[-1] or not record.is_whole:
+    operations, nodes = witness.operations(record), witness.nodes(record)
+    if len(operations) < 2 or nodes[0] == nodes[-1] or not record.is_whole:
         return
-    write, (result, read), reader = pairs[0].invocation, pairs[-1], nodes[-1]
-    missing = set(integers_in(str(write.value))) - set(integers_in(str(result.value)))
-    if len(missing) != 1 or all(pair.completion.time > read.time for pair in pairs):
+    write, read, reader = operations[0].invocation, operations[-1], nodes[-1]
+    missing = set(integers_in(str(write.value))) - set(integers_in(str(read.completion.value)))
+    if len(missing) != 1 or all(each.end > read.start for each in operations):
         return
     (value,) = missing
     received = [
         message.payload
         for message in record.between_servers
         if message.dest == reader
-        and any(write.time <= time <= read.time for time in message.received_at)
+        and any(write.time <= time <= read.start for time in message.received_at)
     ]
     if not re.search(rf"(?<!\d){value}(?!\d)", "\n".join(received)):
         what = f"no message containing {value}" if received else "no messages"
         text = f"received {what} from other nodes since {seconds(write.time)}"
-        yield _event(read.time, reader, text)
+        yield _event(read.start, reader, text)

@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 
 from workbench.model.finding import Finding
-from workbench.model.history import Pair
+from workbench.model.history import Operation
 from workbench.model.record import Record
 
 
@@ -28,28 +28,28 @@ def indices(record: Record) -> Sequence[int]:
     return reason.events if reason else ()
 
 
-def operations(record: Record) -> list[Pair]:
+def operations(record: Record) -> list[Operation]:
     """Returns the completed operations that the first reason cites, in order of invocation."""
-    pairs = filter(None, map(record.operations.get, indices(record)))
-    return sorted(pairs, key=lambda pair: pair.invocation.index)
+    cited = filter(None, map(record.operations.get, indices(record)))
+    return sorted(cited, key=lambda operation: operation.invocation.index)
 
 
 def nodes(record: Record) -> list[str]:
     """Returns the node that served each of the `operations`."""
-    return [record.options.node_of(int(pair.invocation.process)) for pair in operations(record)]
+    return [record.options.node_of(int(each.process)) for each in operations(record)]
 
 
 def message_ids(record: Record) -> set[int]:
     """Returns the messages that the first reason cites, directly or through its operations."""
     reason = first_reason(record)
     ids = set(reason.messages if reason else ())
-    for completion, invocation in operations(record):
-        client = record.client_of(completion)
+    for operation in operations(record):
+        client = record.client_of(operation.completion)
         ids.update(
             message.id
             for message in record.messages
             if client in (message.src, message.dest)
-            and invocation.time <= message.sent_at <= completion.time
+            and operation.start <= message.sent_at <= operation.end
         )
     return ids
 
@@ -62,5 +62,5 @@ def end(record: Record) -> float:
     reason = first_reason(record)
     if reason and reason.messages and reason.time is not None:
         return reason.time
-    pairs = operations(record) if len(indices(record)) > 1 else ()
-    return max((completion.time for completion, _ in pairs), default=math.inf)
+    cited = operations(record) if len(indices(record)) > 1 else ()
+    return max((operation.end for operation in cited), default=math.inf)

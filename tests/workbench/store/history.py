@@ -20,8 +20,8 @@ from workbench.model.history import (
     HistoryError,
     Op,
     client_events,
+    completed_operations,
     has_key,
-    paired,
     shorten,
     show,
     to_map,
@@ -204,8 +204,8 @@ def _move_keys_into_values(ops: list[Op]) -> list[Op]:
     keys = {op.index: key for op in events if (key := op.extra("key")) is not None}
     if not keys or all(has_key(op) for op in events if op.type == "invoke"):
         return ops
-    for completion, invocation in paired(events):
-        for event, other in (completion, invocation), (invocation, completion):
+    for each in completed_operations(events):
+        for event, other in (each.completion, each.invocation), (each.invocation, each.completion):
             if other.index in keys:
                 keys.setdefault(event.index, keys[other.index])
     if keyless := next((op for op in events if op.index not in keys), None):

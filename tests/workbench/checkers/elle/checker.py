@@ -17,7 +17,7 @@ from workbench.checkers.elle.consistency_models import (
 from workbench.checkers.elle.graph import CYCLE_EDGES, PROCESS, Graph, cycle_anomalies
 from workbench.model.edn import Keyword, identity, keyed
 from workbench.model.finding import Finding
-from workbench.model.history import HistoryError, Op, client_events, paired
+from workbench.model.history import HistoryError, Op, client_events, completed_operations
 from workbench.model.verdict import Verdict, reason, warning
 
 MAX_EXAMPLES_PER_TYPE = 8
@@ -161,7 +161,8 @@ def _warnings(
 
 def _changed_replies(ops: Sequence[Op]) -> Iterator[Finding]:
     """Yields a warning for each reply whose micro-ops differ from those of its request."""
-    for reply, request in paired(client_events(ops)):
+    for operation in completed_operations(ops):
+        request, reply = operation.invocation, operation.completion
         if reply.type == "ok" and _without_read_values(reply) != _without_read_values(request):
             yield warning("changed-transaction", reply, values=[request.value, reply.value])
 

@@ -31,7 +31,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from workbench.checkers.elle.consistency_models import MODELS, WEAKER_MODELS, cycle_exists_type
 from workbench.model.finding import Finding
-from workbench.model.history import Op, Pair
+from workbench.model.history import Op, Operation
 from workbench.model.verdict import reason
 
 # Edge labels. An edge may have several, so they form a bit mask.
@@ -69,9 +69,9 @@ class Dependency(NamedTuple):
 class Graph:
     """A dependency graph. Each vertex is the history index of a transaction's completion."""
 
-    def __init__(self, transactions: Iterable[Pair], precedence: Sequence[int]) -> None:
+    def __init__(self, transactions: Iterable[Operation], precedence: Sequence[int]) -> None:
         """An edge with several labels is reported under the one that is first in `precedence`."""
-        self.transactions = {pair.completion.index: pair for pair in transactions}
+        self.transactions = {txn.completion.index: txn for txn in transactions}
         self.precedence = (*precedence, PROCESS, REALTIME)
         self.edges: Edges = {vertex: {} for vertex in self.transactions}
         self.dependencies: dict[tuple[int, int, int], Dependency] = {}  # by source, target, label
@@ -95,7 +95,7 @@ class Graph:
     def link_processes(self) -> None:
         """Links the consecutive ok transactions of each process (elle.core/process-graph)."""
         latest: dict[int | str, int] = {}
-        for vertex, (op, _) in self.transactions.items():
+        for vertex, op in self.transactions.items():
             if op.type == "ok":
                 if op.process in latest:
                     self.link(latest[op.process], vertex, PROCESS)
@@ -107,7 +107,7 @@ class Graph:
         Edges that follow by transitivity are omitted. A transaction without an invocation may have
         begun at any time, so it gets no incoming edges.
         """
-        vertices = {pair.invocation.index: vertex for vertex, pair in self.transactions.items()}
+        vertices = {txn.invocation.index: vertex for vertex, txn in self.transactions.items()}
         frontier: dict[int, None] = {}  # ordered set of the latest completed transactions
         predecessors: dict[int, list[int]] = {}
         for op in ops:

@@ -19,7 +19,14 @@ from typing import Any
 from workbench.checkers.elle.graph import RW, WR, WW, Dependency, Graph
 from workbench.model.edn import identity
 from workbench.model.finding import Finding
-from workbench.model.history import HistoryError, Op, Pair, client_events, paired, show
+from workbench.model.history import (
+    HistoryError,
+    Op,
+    Operation,
+    client_events,
+    completed_operations,
+    show,
+)
 from workbench.model.verdict import reason
 
 # Keys and values are EDN identities, so they are hashable.
@@ -66,7 +73,9 @@ class TxnHistory:
         self.possible: list[Txn] = []  # ok or info; a missing completion counts as info
         self.failed: list[Txn] = []
         events = client_events(ops)
-        invocations = {op.index: invocation for op, invocation in paired(events)}
+        invocations = {
+            each.completion.index: each.invocation for each in completed_operations(events)
+        }
         completed = {invocation.index for invocation in invocations.values()}
         for op in events:
             invocation = invocations.get(op.index, op)
@@ -132,7 +141,7 @@ class Versions:
 
         With `wr_loops`, a transaction that reads its own later write gets an edge to itself.
         """
-        graph = Graph((Pair(txn.op, txn.invocation) for txn in history.possible), precedence)
+        graph = Graph((Operation(txn.invocation, txn.op) for txn in history.possible), precedence)
         for (key, value), readers in self.readers.items():
             for writer in self.writers.get((key, value), ()):
                 for reader in readers:

@@ -29,7 +29,7 @@ from typing import Any, NamedTuple
 
 from workbench.clock import seconds
 from workbench.model.finding import Finding
-from workbench.model.history import Op, show
+from workbench.model.history import Op, Operation, show
 from workbench.model.record import Record
 
 VALUE_WIDTH = 120  # characters; wide enough for most transactions
@@ -118,7 +118,8 @@ class Fields(Formatter):
     def event(self, index: int) -> EventText:
         """Returns the event with this index in the history."""
         op, has_clients = self._record.events[index], bool(self._record.metadata.clients)
-        end, start = self._record.operations.get(index, (op, op))
+        operation = self._record.operations.get(index, Operation(op, op))
+        start, end = operation.invocation, operation.completion
 
         def at(op: Op) -> str:
             """Adds the index for a recorded history, which has no trace to look the event up in."""

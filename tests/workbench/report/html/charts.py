@@ -78,7 +78,7 @@ class Timeline:
             if any(span.state.name != roles.SILENT for span in spans):
                 self.role_spans += self._visible(spans)
 
-        by_index = {i: op for op in self.operations for i in (op.start_index, op.end_index)}
+        by_index = {i: op for op in self.operations for i in (op.invocation.index, op.end_index)}
         indices = [index for finding in findings for index in sorted(finding.events)]
         self.anomalous = [by_index[index] for index in indices if index in by_index]
         times = [finding.time for finding in findings if finding.time is not None]
@@ -264,10 +264,10 @@ def processes(timeline: Timeline) -> Chart:
         tops |= dict.fromkeys(row, chart.add_row(shorten(names, 9), height, f"process {names}"))
     if hidden := len(rows[MAX_PROCESS_ROWS:]):
         chart.add_row(f"+ {hidden:,}", height, f"{hidden:,} more rows")
-    anomalous = {op.start_index for op in timeline.anomalous}
+    anomalous = {op.invocation.index for op in timeline.anomalous}
     for op in [*_sample(timeline.operations), *timeline.anomalous]:
         if op.process in tops:
-            classes = f"{outcome(op)} anomaly" if op.start_index in anomalous else outcome(op)
+            classes = f"{outcome(op)} anomaly" if op.invocation.index in anomalous else outcome(op)
             title = describe_operation(op)
             chart.add_bar(tops[op.process] + 2, height - 4, op.start, op.end, classes, title)
     return chart
