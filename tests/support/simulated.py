@@ -14,8 +14,7 @@ from workbench.model.finding import Finding
 from workbench.model.history import Op
 from workbench.model.record import Record
 from workbench.report.diagnostics import render
-from workbench.run.runner import execute
-from workbench.workloads import check_run
+from workbench.run.runner import check_run, execute
 
 NODE = """\
 import sqlite3, sys, threading, time

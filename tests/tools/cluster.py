@@ -177,7 +177,7 @@ class Single(RaftCluster):
             self.raft.recovery = None
             self.inbox.clear()
             if node_id == "n0":
-                self.nodes[node_id]._turn(self.raft.become_pre_candidate)
+                self.nodes[node_id].take_turn(self.raft.become_pre_candidate)
 
     @property
     def raft(self) -> Raft:

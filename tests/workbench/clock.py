@@ -1,4 +1,4 @@
-"""Time, tasks, randomness and signals for a run.
+"""Controls what would make a run nondeterministic: time, randomness and signals.
 
 A run gets its time from its event loop, so the same code runs in real time or, in a simulation, in
 virtual time. Times are in seconds since the loop started, unless they are marked as ns.
@@ -12,7 +12,7 @@ import random
 import selectors
 import signal
 import time
-from collections.abc import Coroutine, Iterable, Iterator
+from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
 from hashlib import blake2b
@@ -44,6 +44,9 @@ class Overdue(Stop):
     """A simulated node's turn exceeded its limit in real time."""
 
 
+# Time
+
+
 def now() -> float:
     return asyncio.get_running_loop().time()
 
@@ -71,6 +74,9 @@ def milliseconds(ns: float) -> str:
     return f"{number:.3g}" if number >= 1 else f"{number:.2f}"
 
 
+# Randomness
+
+
 def seeded_rng(seed: int, name: str) -> random.Random:
     """Returns an independent random generator for one component of a run.
 
@@ -83,51 +89,6 @@ def hashed_random(*keys: object) -> float:
     """Returns a pseudorandom number from 0 to 1 that depends only on `keys`."""
     digest = blake2b(repr(keys).encode(), digest_size=8).digest()
     return int.from_bytes(digest, "big") / 2**64
-
-
-class Tasks:
-    """A task group. The first exception in any task or loop callback cancels all tasks."""
-
-    def __init__(self) -> None:
-        loop = asyncio.get_running_loop()
-        self._failed: asyncio.Future[None] = loop.create_future()
-        self._running: dict[asyncio.Task[Any], None] = {}  # an ordered set, for determinism
-        loop.set_exception_handler(self._on_callback_error)
-
-    def start(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        task = asyncio.get_running_loop().create_task(coroutine)
-        self._running[task] = None
-        task.add_done_callback(self._on_done)
-        return task
-
-    async def run_all(self, coroutines: Iterable[Coroutine[Any, Any, Any]]) -> None:
-        """Runs coroutines concurrently, and waits for all of them."""
-        await asyncio.gather(*[self.start(coroutine) for coroutine in coroutines])
-
-    def fail(self, error: BaseException) -> None:
-        """Makes `run` raise this error, unless it is already stopping."""
-        if not self._failed.done():
-            self._failed.set_exception(error)
-
-    async def run(self, main: Coroutine[Any, Any, None]) -> None:
-        """Runs until `main` returns or any task fails, and then cancels the remaining tasks."""
-        try:
-            await asyncio.wait([self.start(main), self._failed], return_when="FIRST_COMPLETED")
-            if self._failed.done():
-                self._failed.result()
-        finally:
-            self._failed.cancel()
-            for task in self._running:
-                task.cancel()
-            await asyncio.gather(*self._running, return_exceptions=True)
-
-    def _on_done(self, task: asyncio.Task[Any]) -> None:
-        del self._running[task]
-        if not task.cancelled() and (error := task.exception()):
-            self.fail(error)
-
-    def _on_callback_error(self, loop: object, context: dict[str, Any]) -> None:
-        self.fail(context.get("exception") or RuntimeError(context["message"]))
 
 
 # Event loops

@@ -36,7 +36,7 @@ from workbench.checkers.raft import check, progress
 from workbench.checkers.raft.messages import AppendEntries, parse
 from workbench.model.finding import Code
 from workbench.model.journal import Envelope
-from workbench.workloads import check_run
+from workbench.run.runner import check_run
 
 
 @pytest.mark.parametrize(("code", "fields", "exchange"), VIOLATIONS)

@@ -13,7 +13,7 @@ from workbench.cli.check import check_path
 from workbench.model import edn
 from workbench.model.edn import Keyword
 from workbench.report.summary import results_map
-from workbench.workloads import check_run
+from workbench.run.runner import check_run
 
 PARTIAL_GOSSIP = """
 seen = set()

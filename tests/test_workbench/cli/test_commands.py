@@ -36,11 +36,10 @@ from workbench.report.console import GREEN, Console, Progress
 from workbench.report.html import page
 from workbench.report.roles import State
 from workbench.report.summary import summary
-from workbench.run.runner import execute
+from workbench.run.runner import check_run, execute
 from workbench.store import run_files
 from workbench.store.history import read_history
 from workbench.store.run_files import write_run
-from workbench.workloads import check_run
 
 RAFT = ["--bin", str(ROOT / "raft.py"), "--node-count", "1", "--seed", "1"]
 SHORT = ["test", *RAFT, "--simulate", "--rate", "20", "--time-limit", "5"]
@@ -511,7 +510,7 @@ def test_the_table_has_a_row_for_each_kind_of_operation() -> None:
         Keyword("net"): {Keyword("servers"): {Keyword("msgs-per-op"): 2.5}},
         Keyword("workload"): {Keyword("stable-latencies"): {0.5: 84, 1: 1310}},
     }
-    assert summary(ops, results) == [
+    assert summary(Record(None, Path(), ops, results=results)) == [
         "       operations   ok  rejected  unavailable  unknown  median    p95    max",
         "cas             2    0         1            0        1       -      -      -",
         "read          100  100         0            0        0      50     95    100",

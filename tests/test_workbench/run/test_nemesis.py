@@ -21,7 +21,7 @@ from workbench.model.history import Op
 from workbench.model.options import KILL_TARGETS
 from workbench.model.record import Record
 from workbench.run.nemesis import CORRUPTIONS, FAULTS, HEALED, Nemesis, damage, grudge, target_size
-from workbench.workloads import check_run
+from workbench.run.runner import check_run
 
 SIDES = {  # the size of the smaller side, for clusters of 1 to 9 nodes
     "one": [1, 1, 1, 1, 1, 1, 1, 1, 1],

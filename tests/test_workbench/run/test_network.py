@@ -12,6 +12,7 @@ from workbench import clock
 from workbench.model.options import Options
 from workbench.model.protocol import Message
 from workbench.run.network import MAX_DUPLICATE_DELAY_SECONDS, Network, latency_quantile
+from workbench.run.tasks import Tasks
 
 Arrivals = list[tuple[float, str]]
 
@@ -58,7 +59,7 @@ def arrivals(net: Network, *events: tuple[float, str]) -> Arrivals:
         await asyncio.sleep(events[-1][0] / 1000 + MAX_DUPLICATE_DELAY_SECONDS + 10)
 
     async def run() -> None:
-        await clock.Tasks().run(main())
+        await Tasks().run(main())
 
     clock.run(run(), virtual=True)
     return arrived

@@ -21,6 +21,7 @@ from workbench.model import schedule
 from workbench.model.options import Options, to_argv
 from workbench.model.schedule import ScheduledOp
 from workbench.report.trace import Line
+from workbench.run.runner import check_run
 from workbench.search import engine, format_counterexample, shrink, workers
 from workbench.search.engine import RERUNS, Engine, Request
 from workbench.search.generate import as_trial, generate
@@ -32,7 +33,6 @@ from workbench.search.trial import (
     run_trial,
     strict_failure_of,
 )
-from workbench.workloads import check_run
 
 CORRECT_NODES = {
     "broadcast": "-w broadcast --nemesis partition",

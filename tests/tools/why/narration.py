@@ -7,6 +7,7 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from node import Message
+from workbench.report.diagnostics.template import joined
 
 MESSAGE_NAMES = {
     "request_vote": "vote request",
@@ -126,12 +127,7 @@ class ScenarioStep(NamedTuple):
     violation: Invariant | None = None
 
     def __str__(self) -> str:
-        return f"{join(self.subjects)} {self.action}"
-
-
-def join(phrases: Sequence[str]) -> str:
-    """Returns "a", "a and b", "a, b and c", and so on."""
-    return " and ".join([", ".join(phrases[:-1]), phrases[-1]] if phrases[1:] else phrases)
+        return f"{joined(self.subjects)} {self.action}"
 
 
 def name_entries(entries: Sequence[EntryView]) -> str:
@@ -140,7 +136,7 @@ def name_entries(entries: Sequence[EntryView]) -> str:
         {"read": "the read", "no-op": f"the term-{entry.term} no-op"}.get(entry.type, entry.label)
         for entry in entries
     )
-    return join([*dict.fromkeys(names)])
+    return joined([*dict.fromkeys(names)])
 
 
 def name_message(message: Message) -> str:
@@ -167,7 +163,7 @@ def describe_turn(node_id: str, old: ServerView, new: ServerView) -> tuple[Kind,
         actions = [f"advanced to term {new.term}"]
     if old.role == "leader" != new.role:
         kind, actions = Kind.STEPPED_DOWN, [*actions, "stepped down"]
-    return kind, join([*actions, *_log_changes(old, new), *_commits(old, new)])
+    return kind, joined([*actions, *_log_changes(old, new), *_commits(old, new)])
 
 
 def _log_changes(old: ServerView, new: ServerView) -> Iterator[str]:

@@ -16,9 +16,10 @@ from types import ModuleType
 
 import raft
 from support import ROOT
-from tools.why.narration import CAUSES, SNAPSHOT, Invariant, ScenarioStep, ServerView, join
+from tools.why.narration import CAUSES, SNAPSHOT, Invariant, ScenarioStep, ServerView
 from tools.why.rules import GROUPS, RULES, SafetyRule
 from tools.why.scenario import Scenario
+from workbench.report.diagnostics.template import joined
 from workbench.report.drawing import tag
 from workbench.report.html.page import document
 
@@ -150,7 +151,7 @@ def render_clusters(
                 row += tag("td", cell[1], class_=cell[0] + marks)
             table += tag("tr", row)
         caption = tag("figcaption", title if step.time is None else f"{title}, {step.time:.2f} s")
-        delayed = f"Delayed: {join(step.delayed)}" if step.delayed else ""
+        delayed = f"Delayed: {joined(step.delayed)}" if step.delayed else ""
         yield tag("figure", caption + tag("table", table) + tag("p", delayed, class_="delayed"))
 
 

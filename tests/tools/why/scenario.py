@@ -34,13 +34,13 @@ from tools.why.narration import (
     ScenarioStep,
     ServerView,
     describe_turn,
-    join,
     name_entries,
     name_message,
 )
 from tools.world import InProcessNode, World
 from workbench.checkers.linearizable import analyse
 from workbench.model.history import Op
+from workbench.report.diagnostics.template import joined
 
 UNAVAILABLE = 11  # the definite error that a server returns when it knows of no leader
 
@@ -136,7 +136,7 @@ class Scenario(BaseCluster[Any]):
 
     def cut(self, node_id: str, *others: str) -> None:
         super().cut(node_id, *others)
-        names = join(others or self.peers(node_id))
+        names = joined(others or self.peers(node_id))
         if self.steps[-1].kind is Kind.HEAL:  # show "heal, cut" as a single change
             self.steps.pop()
             self._record(Kind.FAULT, f"now separates {node_id} from {names}", "The partition")
@@ -175,8 +175,8 @@ class Scenario(BaseCluster[Any]):
         """Makes a server start an election for its next term. A leader steps down first."""
         server = self.rafts[node_id]
         if server.state == "leader":
-            self.nodes[node_id]._turn(server.become_follower)
-        self.nodes[node_id]._turn(server.become_candidate)
+            self.nodes[node_id].take_turn(server.become_follower)
+        self.nodes[node_id].take_turn(server.become_candidate)
         self.deliver()
 
     def elect(self, node_id: str) -> None:
@@ -197,7 +197,7 @@ class Scenario(BaseCluster[Any]):
 
     def heartbeat(self, node_id: str) -> None:
         """Makes a leader send a round of heartbeats."""
-        self.nodes[node_id]._turn(partial(self.rafts[node_id].replicate_log, force=True))
+        self.nodes[node_id].take_turn(partial(self.rafts[node_id].replicate_log, force=True))
         self.deliver()
 
     def write(self, node_id: str) -> None:
@@ -263,7 +263,7 @@ class Scenario(BaseCluster[Any]):
             state = server.term, server.last_log_index, server.next_index.copy()
             if server.state == "leader" and self.replicated.get(node_id) != state:
                 self.replicated[node_id] = state
-                self.nodes[node_id]._turn(partial(server.replicate_log, force=False))
+                self.nodes[node_id].take_turn(partial(server.replicate_log, force=False))
                 self.deliver()
 
     def step(self) -> None:
@@ -490,8 +490,8 @@ class RaftScenario(Scenario):
         server = self.rafts[node_id]
         server.storage.snapshot_size = 0
         with patch.multiple(self.module, LOG_KEPT=0, MAX_LOG_KEPT=0):
-            self.nodes[node_id]._turn(server.snapshots.save_chunk, server.storage)
-            self.nodes[node_id]._turn(server.snapshots.compact_log)
+            self.nodes[node_id].take_turn(server.snapshots.save_chunk, server.storage)
+            self.nodes[node_id].take_turn(server.snapshots.compact_log)
 
     def campaign(self, node_id: str) -> None:
         """Makes a server start an election.
@@ -504,7 +504,7 @@ class RaftScenario(Scenario):
         server = self.rafts[node_id]
         server.leader = server.leadership = None
         action = server.become_pre_candidate if self.pre_votes else server.become_candidate
-        self.nodes[node_id]._turn(action)
+        self.nodes[node_id].take_turn(action)
         self.deliver()
 
     def elect(self, node_id: str) -> None:
@@ -515,7 +515,7 @@ class RaftScenario(Scenario):
 
     def heartbeat(self, node_id: str) -> None:
         self.time += self.rafts[node_id].election_timeout / 2
-        self.nodes[node_id]._turn(lambda: None)
+        self.nodes[node_id].take_turn(lambda: None)
         self.deliver()
 
     def _settle(self) -> None:

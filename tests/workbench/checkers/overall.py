@@ -15,13 +15,10 @@ import struct
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from typing import ClassVar, Protocol
 
-from workbench.checkers import raft
-from workbench.clock import Interrupted, interruptible
 from workbench.model.edn import Keyword, keyed
 from workbench.model.finding import Code, Finding
-from workbench.model.history import HistoryError, Op, client_events, completed_operations, show
+from workbench.model.history import Op, client_events, show
 from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Record
 from workbench.model.verdict import UNKNOWN, VALID, Results, Verdict, combine_validity, reason
@@ -37,30 +34,13 @@ NEEDS_FINAL_READS: set[Code] = {
 STATS, AVAILABILITY, WORKLOAD = map(Keyword, ("stats", "availability", "workload"))
 
 
-class Checker(Protocol):
-    """The part of `Workload` that this module uses. The members are documented there."""
+def qualify(verdict: Verdict, completions: Sequence[Op], lacks_final_reads: bool) -> Verdict:
+    """Weakens a checker's verdict to unknown if the history is too incomplete to support it.
 
-    name: ClassVar[str]
-    may_all_fail: ClassVar[frozenset[str]]
-    is_linearizable: ClassVar[bool]
-    final_operation: ClassVar[str | None]
-
-    def supports(self, f: str) -> bool: ...
-    def check(self, history: Sequence[Op]) -> Verdict: ...
-
-
-def history_verdict(workload: Checker, ops: Sequence[Op], stopped_early: bool = False) -> Verdict:
-    """Runs a workload's checker. Raises HistoryError if the history belongs to another workload.
-
-    A run that `stopped_early` has no final reads, so missing data is not an anomaly. A history
-    without ok operations is unknown, whereas Maelstrom's checkers consider it valid.
+    Without final reads, missing data is not an anomaly. A history without ok operations is unknown,
+    whereas Maelstrom's checkers consider it valid.
     """
-    names = dict.fromkeys(op.f for op in client_events(ops))
-    if unsupported := ", ".join(f for f in names if not workload.supports(f)):
-        raise HistoryError(f"the workload {workload.name} has no operation {unsupported}")
-    completions = [operation.completion for operation in completed_operations(ops)]
-    verdict = workload.check(ops)
-    if stopped_early and workload.final_operation and verdict.valid is False:
+    if lacks_final_reads and verdict.valid is False:
         findings = [each for each in verdict.findings if each.code not in NEEDS_FINAL_READS]
         verdict = replace(verdict, findings=findings)
         if not verdict.reasons:
@@ -75,29 +55,18 @@ def history_verdict(workload: Checker, ops: Sequence[Op], stopped_early: bool = 
     return verdict
 
 
-def record_verdict(record: Record, workload: Checker) -> Verdict:
-    """Checks a finished run, and stores the results and findings in `record`.
+def run_verdict(
+    record: Record, verdict: Verdict, may_all_fail: Collection[str], stopped_early: bool
+) -> Verdict:
+    """Combines the workload's `verdict` with the other parts. See `stats` for `may_all_fail`.
 
-    With --strict, a violated Raft invariant or a checker's warning makes the run invalid. If the
-    run or its analysis was interrupted, the verdict is at best unknown.
+    If the run or its analysis was interrupted, the verdict is at best unknown.
     """
     events, options, metadata = client_events(record.history), record.options, record.metadata
-    if options.strict and not metadata.violation:
-        metadata.violation = _raft_violation(record, workload)
-    stopped_early = bool(metadata.early_end)  # an interrupted analysis changes this metadata
-    try:
-        with interruptible():
-            verdict = history_verdict(workload, record.history, stopped_early)
-    except Interrupted as signal:
-        metadata.interruption = reason("interrupted", case="analysis", by=str(signal))
-        verdict = Verdict.of(None, {})
-    if options.strict and not metadata.violation:
-        metadata.violation = next(iter(verdict.warnings), None)
-
     parts: Results = {
         Keyword("timeline"): {VALID: True},
         Keyword("exceptions"): _exceptions(metadata),
-        STATS: stats(events, workload.may_all_fail),
+        STATS: stats(events, may_all_fail),
         AVAILABILITY: _availability(events, options.availability),
         Keyword("net"): _net(record),
         WORKLOAD: verdict.results,
@@ -108,18 +77,7 @@ def record_verdict(record: Record, workload: Checker) -> Verdict:
         _mark_interrupted(parts, metadata.interruption, stopped_early)
     valid = combine_validity(part[VALID] for part in parts.values())
     parts[VALID] = UNKNOWN if valid is None else valid
-    record.results, metadata.checker_findings = parts, verdict.findings
     return Verdict(valid, parts, verdict.findings, verdict.files)
-
-
-def _raft_violation(record: Record, workload: Checker) -> Finding | None:
-    """Returns the first violation of a Raft invariant. A bug in that checker aborts the test."""
-    try:
-        findings = raft.check(record, workload.is_linearizable)
-        return next((finding for finding in findings if finding.severity == "warning"), None)
-    except Exception as error:
-        record.metadata.abort = record.metadata.abort or reason("checker-bug", error=repr(error))
-        return None
 
 
 def _tolerate_rejections(parts: Results, events: Sequence[Op]) -> None:

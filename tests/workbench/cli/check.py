@@ -78,34 +78,6 @@ EXIT_STATUS = {True: 0, False: 1, None: 2}
 
 
 @dataclass(frozen=True)
-class CheckOptions:
-    """The flags of `check`. An empty value means that it is derived from the history or its run."""
-
-    workload: str = ""
-    failed_cas: str = ""
-    initial: Any = None
-    budget: int = DEFAULT_BUDGET
-    consistency_models: tuple[str, ...] = ()
-    lenient: bool = False
-
-    def settings(self, recording: Recording) -> Settings:
-        """Returns the checker's settings, falling back on the command that produced the run."""
-        folder = recording.path.parent
-        recorded = run_files.recorded_option(folder, "--consistency-models")
-        models = consistency_models(recorded) if recorded else Settings.consistency_models
-        # The clients in Jepsen's old etcd tests, whose logs are undated, fail a cas only on a
-        # mismatch. Elsewhere a failed cas just had no effect (knossos.history/complete).
-        failed_cas = CAS_MISMATCH if recording.is_undated_log else CAS_NO_EFFECT
-        return Settings(
-            consistency_models=self.consistency_models or models,
-            budget=self.budget,
-            lenient=self.lenient or "--lenient" in run_files.recorded_command(folder).split(),
-            initial_value=self.initial,
-            failed_cas=self.failed_cas or failed_cas,
-        )
-
-
-@dataclass(frozen=True)
 class CheckResult:
     """The result of checking one history."""
 
@@ -141,27 +113,23 @@ class CheckResult:
         )
 
     def _render(self, findings: Sequence[Finding], label: bool = True) -> list[str]:
-        no_options: Any = None
-        record = Record(no_options, Path(), self.history)
+        record = Record(None, Path(), self.history)
         return [render(finding, record, label) for finding in findings]
 
 
 def main(argv: list[str]) -> int:
     """Prints the result for each history. Returns the exit status for the worst verdict."""
     args = _parser().parse_args(argv)
-    options = CheckOptions(
-        args.workload,
-        args.failed_cas,
-        args.initial,
-        args.budget,
-        args.consistency_models,
-        args.lenient,
-    )
+    overrides = {
+        name: value
+        for name, value in vars(args).items()
+        if hasattr(Settings, name) and value not in (None, ())
+    }
     console = Console()
     verdicts = []
     for path in args.paths:
         console.working(f"checking {path}")
-        for result in check_path(run_files.resolve_latest(path), options):
+        for result in check_path(run_files.resolve_latest(path), args.workload, **overrides):
             verdicts.append(result.verdict.valid)
             console.print(result.to_json(path) if args.json else result.to_text(path))
             console.flush()
@@ -170,11 +138,11 @@ def main(argv: list[str]) -> int:
     return EXIT_STATUS[combine_validity(verdicts)]
 
 
-def check_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[CheckResult]:
+def check_path(path: Path, workload: str = "", **overrides: Any) -> Iterator[CheckResult]:
     """Checks each history in a file or a run's folder. A malformed history is unknown.
 
-    For a folder, the run's own workload overrides `options.workload`, and the verdicts in its
-    results.edn that do not come from the history also count.
+    `overrides` are fields of `Settings`. For a folder, the run's own workload takes precedence over
+    `workload`, and the verdicts in its results.edn that do not come from the history also count.
     """
     try:
         recordings = histories(path)
@@ -183,18 +151,32 @@ def check_path(path: Path, options: CheckOptions = CheckOptions()) -> Iterator[C
         return
     folder = path if path.is_dir() else path.parent
     recorded = run_files.recorded_workload(folder, WORKLOADS)
-    workload = (recorded or options.workload) if path.is_dir() else (options.workload or recorded)
+    workload = (recorded or workload) if path.is_dir() else (workload or recorded)
     results = _read_results(folder)
     interruption = get_in(results, "cut-short")
     stopped_early = bool(interruption) and not get_in(interruption, "history-complete?")
     for recording in recordings:
         try:
-            result = _check(recording, workload, options.settings(recording), stopped_early)
+            settings = replace(_recorded_settings(recording), **overrides)
+            result = _check(recording, workload, settings, stopped_early)
         except HistoryError as error:
             result = CheckResult(recording.line, _uncheckable(str(error)))
         if path.is_dir() and result.verdict.valid is not False:
             result = _with_run_results(result, results)
         yield result
+
+
+def _recorded_settings(recording: Recording) -> Settings:
+    """Returns the settings implied by a history's format and by the command that produced it."""
+    folder = recording.path.parent
+    models = run_files.recorded_option(folder, "--consistency-models")
+    return Settings(
+        consistency_models=consistency_models(models) if models else Settings.consistency_models,
+        lenient="--lenient" in run_files.recorded_command(folder).split(),
+        # The clients in Jepsen's old etcd tests, whose logs are undated, fail a cas only on a
+        # mismatch. Elsewhere a failed cas just had no effect (knossos.history/complete).
+        failed_cas=CAS_MISMATCH if recording.is_undated_log else CAS_NO_EFFECT,
+    )
 
 
 def _check(
@@ -204,9 +186,8 @@ def _check(
     workload = workload or _infer_workload(ops)
     if workload not in WORKLOADS:
         raise HistoryError(f"unsupported workload {workload}")
-    operations(
-        client_events(ops)
-    )  # raises HistoryError unless invocations and completions match up
+    # Raises HistoryError unless invocations and completions match up.
+    operations(client_events(ops))
     verdict = check_history(workload, ops, settings, stopped_early)
     if verdict.valid and recording.is_truncated:
         verdict = _uncheckable("its last event is truncated")
@@ -275,6 +256,7 @@ def _parser() -> Parser:
     add("--json", action="store_true", help="print one line of JSON per history")
     add(
         "--initial",
+        dest="initial_value",
         type=_edn_value,
         metavar="EDN",
         help="in lin-kv, the value of each register before its first write (default: nil)",
@@ -282,12 +264,11 @@ def _parser() -> Parser:
     add(
         "--failed-cas",
         choices=(CAS_NO_EFFECT, CAS_MISMATCH),
-        default="",
         help="in lin-kv, what a failed cas without an error says about the register: nothing, or "
         "that it held another value (default: mismatch for Jepsen's old undated logs, otherwise "
         "nothing)",
     )
-    add("--lenient", action="store_true", help=LENIENT_HELP)
+    add("--lenient", action="store_true", default=None, help=LENIENT_HELP)
     add(
         "--budget",
         type=count,
@@ -298,7 +279,6 @@ def _parser() -> Parser:
     add(
         "--consistency-models",
         type=_model_list,
-        default=(),
         metavar="MODEL[,MODEL]",
         help="consistency models that transactions must satisfy (default: those that the run "
         f"used, otherwise {Settings.consistency_models[0]})",

@@ -107,7 +107,7 @@ def _availability(text: str) -> float:
 
 
 def consistency_models(text: str) -> tuple[str, ...]:
-    """Splits at " , ". Like Maelstrom, this requires a space on each side of the comma."""
+    """Splits at " , ". Maelstrom does too, so it reads "a,b" as one unknown model."""
     return tuple(text.split(" , "))
 
 
@@ -281,8 +281,9 @@ FLAGS = {  # by section of --help
         ),
         Flag(
             "--consistency-models",
-            "consistency models that transactions must satisfy; put a space on each side of the "
-            f"commas (default: {Settings.consistency_models[0]})",
+            "consistency models that transactions must satisfy; as in Maelstrom, a comma separates "
+            "them only if it has a space on each side "
+            f"(default: {Settings.consistency_models[0]})",
             type=consistency_models,
             metavar="MODEL[ , MODEL]",
         ),

@@ -17,7 +17,6 @@ from workbench.model.history import shorten
 from workbench.model.journal import mask_numbers
 from workbench.model.protocol import SERVICE_TYPES, Body
 from workbench.model.record import Call, Record
-from workbench.model.verdict import get_in
 from workbench.store import node_log
 from workbench.workloads import workload_of
 
@@ -148,8 +147,7 @@ def isolated_nodes(record: Record) -> Iterator[Finding]:
 
 def message_storm(record: Record) -> Iterator[Finding]:
     """Reports nodes that repeat one message endlessly, or send so much that requests time out."""
-    operations = get_in(record.results, "stats", "count") or 0
-    per_op = get_in(record.results, "net", "servers", "msgs-per-op") or 0
+    operations, per_op = record.operation_count, record.messages_per_op or 0
     if per_op <= STORM_PER_OPERATION:
         return
     gap_start, _ = record.gap

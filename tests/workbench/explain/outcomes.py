@@ -44,7 +44,7 @@ def verdict_reasons(record: Record) -> Iterator[Finding]:
     if metadata.violation or metadata.abort:
         # The early stop already explains complaints about an incomplete history.
         findings = [finding for finding in findings if finding.events]
-    if get_in(record.results, "stats", "valid?") is False:  # `never_ok` reports this
+    if record.validity("stats") is False:  # `never_ok` reports this
         findings = [finding for finding in findings if finding.code != "no-ok-operations"]
     findings.sort(key=lambda finding: (finding.severity != "reason", not finding.events))
     yield from findings[:MAX_REASONS]
@@ -64,9 +64,7 @@ def from_results(results: Results) -> list[Finding]:
 
 def never_ok(record: Record) -> Iterator[Finding]:
     """Reports each kind of operation that never succeeded, and a missed --availability."""
-    is_exempt_trial = (
-        record.options.may_reject_everything and get_in(record.results, "stats", "valid?") is True
-    )
+    is_exempt_trial = record.options.may_reject_everything and record.validity("stats")
     if record.metadata.early_end or is_exempt_trial:
         return
     events = client_events(record.history)
@@ -77,9 +75,8 @@ def never_ok(record: Record) -> Iterator[Finding]:
         return
     for kind in sorted(kinds - ok_kinds - workload_of(record.options).may_all_fail):
         yield _never_ok_finding(record, [op for op in events if op.f == kind], kind)
-    if ok_kinds and record.results and get_in(record.results, "availability", "valid?") is not True:
-        fraction = get_in(record.results, "availability", "ok-fraction") or 0
-        details = {"ok_fraction": fraction, **_failure_details(record, events)}
+    if ok_kinds and record.results and not record.validity("availability"):
+        details = {"ok_fraction": record.ok_fraction, **_failure_details(record, events)}
         yield Finding("low-availability", details=details)
 
 
@@ -116,7 +113,7 @@ def many_failures(record: Record) -> Iterator[Finding]:
     """Reports a high rate of timeouts and errors, even though the checkers tolerate it."""
     if record.metadata.early_end or record.options.may_reject_everything:
         return
-    if not all(get_in(record.results, part, "valid?") for part in ("stats", "availability")):
+    if not (record.validity("stats") and record.validity("availability")):
         return  # `never_ok` reports this
     completions = [op for op in client_events(record.history) if op.type != "invoke"]
     failures = [op for op in completions if _is_failure(op)]
@@ -161,13 +158,11 @@ def _failure_details(record: Record, events: Sequence[Op]) -> dict[str, Any]:
 
 def challenge_goals(record: Record) -> Iterator[Finding]:
     """Reports whether a valid broadcast run meets the goals of Fly.io's challenges."""
-    options = record.options
-    latencies = get_in(record.results, "workload", "stable-latencies")
+    options, latencies = record.options, record.stable_latencies
     is_challenge = (options.workload, options.node_count, options.latency) == ("broadcast", 25, 100)
     if not (is_challenge and latencies and record.valid):
         return
-    per_op = get_in(record.results, "net", "servers", "msgs-per-op")
-    measured = {"per_op": per_op, "median": latencies[0.5], "maximum": latencies[1]}
+    measured = {"per_op": record.messages_per_op or 0, **latencies}
     for challenge, limits in CHALLENGE_GOALS.items():
         misses = {
             name: [measured[name], limit]

@@ -1,4 +1,7 @@
-"""The options of a test, with Maelstrom's names and defaults. `cli/flags.py` describes each one."""
+"""The options of a test, with Maelstrom's names and defaults.
+
+The help texts in `cli/flags.py` and `cli/check.py` describe the options that have a flag.
+"""
 
 from __future__ import annotations
 

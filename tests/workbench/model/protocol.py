@@ -75,7 +75,7 @@ class ProtocolViolation(RunFailure):
 
 
 class Aborted(RunFailure):
-    """The run cannot continue, so there is no verdict."""
+    """The run cannot continue, for example because a node exited. It is marked invalid."""
 
 
 class Client(Protocol):

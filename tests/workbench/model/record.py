@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
 from workbench.model.finding import Finding, Severity
 from workbench.model.history import Op, Operation, completed_operations, shorten
@@ -18,7 +18,7 @@ from workbench.model.journal import Envelope, Journal
 from workbench.model.options import Options
 from workbench.model.protocol import SERVICE_TYPES
 from workbench.model.schedule import ScheduledOp
-from workbench.model.verdict import Results, get_in
+from workbench.model.verdict import Results, anomaly_names, get_in
 
 Value = TypeVar("Value")
 
@@ -101,7 +101,7 @@ class CachedQuery(Generic[Value]):
 class Record:
     """Everything known about a run. The comments name the file in which each field is stored."""
 
-    options: Options  # metadata.json; None for a run recorded by another tool
+    known_options: Options | None  # metadata.json; None for a run recorded by another tool
     folder: Path
     history: list[Op] = field(default_factory=list)  # history.edn
     journal: Journal = field(default_factory=Journal)  # messages.jsonl
@@ -113,14 +113,65 @@ class Record:
     query_cache: dict[CachedQuery[Any], tuple[Any, Any]] = field(default_factory=dict, init=False)
 
     @property
+    def options(self) -> Options:
+        """The options of one of our own runs. Raises ValueError if they are not known."""
+        if self.known_options is None:
+            raise ValueError(f"the options of the run in {self.folder} are not known")
+        return self.known_options
+
+    # Queries over the results, which may be missing or come from the real Maelstrom
+
+    @property
     def valid(self) -> bool | None:
         """The verdict; None if it is unknown, or if there is none yet."""
-        valid = get_in(self.results, "valid?")
+        return self.validity()
+
+    def validity(self, *part: Literal["workload", "stats", "availability"]) -> bool | None:
+        """Like `valid`, for one part of the results. See `checkers.overall` for the parts."""
+        valid = get_in(self.results, *part, "valid?")
         return valid if isinstance(valid, bool) else None
+
+    @property
+    def anomalies(self) -> list[str]:
+        """The names of the anomalies that the workload's checker found."""
+        return anomaly_names(get_in(self.results, "workload"))
+
+    @property
+    def operation_count(self) -> int:
+        """The number of completed operations."""
+        return int(self._number("stats", "count") or 0)
+
+    @property
+    def ok_fraction(self) -> float:
+        return self._number("availability", "ok-fraction") or 0
+
+    @property
+    def messages_per_op(self) -> float | None:
+        """The number of messages between servers per operation."""
+        return self._number("net", "servers", "msgs-per-op")
+
+    @property
+    def stable_latencies(self) -> dict[str, float]:
+        """The "median" and "maximum" time in ms until an element was visible on all nodes.
+
+        Empty if the workload does not measure this, or if lost elements make it misleading.
+        """
+        return {
+            name: latency
+            for name, quantile in {"median": 0.5, "maximum": 1}.items()
+            if (latency := self._number("workload", "stable-latencies", quantile)) is not None
+            and "lost" not in self.anomalies
+        }
+
+    def _number(self, *path: str | float) -> float | None:
+        value = get_in(self.results, *path)
+        return value if isinstance(value, int | float) else None
 
     def cause_or(self, severity: Severity) -> Severity:
         """Returns the severity for a node's bug: "cause" in an invalid run, else `severity`."""
         return "cause" if self.valid is False else severity
+
+    # Queries over the history and the journal
 
     def is_node(self, name: str) -> bool:
         return name in self._nodes

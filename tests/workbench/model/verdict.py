@@ -65,15 +65,19 @@ class Verdict:
 
     @property
     def anomalies(self) -> list[str]:
-        """The sorted names of the anomalies in the results.
+        return anomaly_names(self.results)
 
-        Elle and the kafka checker list these names. For the other checkers, they are derived from
-        the non-empty entries in ANOMALY_BY_ENTRY.
-        """
-        for key in ("anomaly-types", "bad-error-types"):
-            if types := get_in(self.results, key):
-                return sorted(type.name for type in types)
-        return [name for entry, name in ANOMALY_BY_ENTRY.items() if get_in(self.results, entry)]
+
+def anomaly_names(results: Results) -> list[str]:
+    """Returns the sorted names of the anomalies in a checker's results.
+
+    Elle and the kafka checker list these names. For the other checkers, they are derived from the
+    non-empty entries in ANOMALY_BY_ENTRY.
+    """
+    for key in ("anomaly-types", "bad-error-types"):
+        if types := get_in(results, key):
+            return sorted(type.name for type in types)
+    return [name for entry, name in ANOMALY_BY_ENTRY.items() if get_in(results, entry)]
 
 
 def reason(

@@ -11,9 +11,9 @@ from workbench.clock import milliseconds
 from workbench.explain.node_bugs import isolated_nodes
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
-from workbench.model.history import OUTCOMES, Op, Operation, client_events, operations, outcome
+from workbench.model.history import OUTCOMES, Operation, client_events, operations, outcome
 from workbench.model.record import Record
-from workbench.model.verdict import Results, get_in
+from workbench.model.verdict import Results
 from workbench.report import witness
 from workbench.report.diagnostics import render, rendered
 from workbench.store import run_files
@@ -24,7 +24,7 @@ LATENCY_QUANTILES = {"median": 0.5, "p95": 0.95, "max": 1}
 
 def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
     """Yields the paragraphs to print after a run."""
-    if lines := summary(record.history, record.results):
+    if lines := summary(record):
         if legend := workload_of(record.options).legend:
             lines.append(legend)
         yield "\n".join(["", *lines, ""])
@@ -38,11 +38,11 @@ def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
         yield f"Diagram: {record.folder.relative_to(Path.cwd()) / drawings[0]}{more}"
 
 
-def summary(history: Sequence[Op], results: Results) -> list[str]:
+def summary(record: Record) -> list[str]:
     """Returns the table of operations and the lines below it, or [] if none completed."""
-    if not get_in(results, "stats", "count"):
+    if not record.operation_count:
         return []
-    ops = operations(client_events(history))
+    ops = operations(client_events(record.history))
     rows = table(ops)
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [
@@ -50,9 +50,9 @@ def summary(history: Sequence[Op], results: Results) -> list[str]:
         for name, *cells in rows
     ]
     lines.append(f"{served_fraction(ops):.1%} of operations were served. {table_legend(ops)}")
-    if messages_per_op := get_in(results, "net", "servers", "msgs-per-op"):
+    if messages_per_op := record.messages_per_op:
         lines.append(f"Servers exchanged {messages_per_op:,.2f} messages per operation.")
-        if latencies := stable_latencies(results):
+        if latencies := record.stable_latencies:
             values = ", ".join(f"{name} {latency:,} ms" for name, latency in latencies.items())
             lines[-1] += f" Stable latency: {values}."
     return lines
@@ -95,18 +95,6 @@ def table_legend(ops: Iterable[Operation]) -> str:
 def served_fraction(ops: Sequence[Operation]) -> float:
     """Returns the fraction of operations that were ok or rejected."""
     return sum(outcome(op) in ("ok", "rejected") for op in ops) / len(ops)
-
-
-def stable_latencies(results: Results) -> dict[str, float]:
-    """Returns the median and maximum time in ms until an element was visible on all nodes.
-
-    Returns {} if the workload does not measure this, or if lost elements make it misleading.
-    """
-    if get_in(results, "workload", "lost"):
-        return {}
-    latencies = get_in(results, "workload", "stable-latencies")
-    values = {"median": get_in(latencies, 0.5), "maximum": get_in(latencies, 1)}
-    return {name: value for name, value in values.items() if isinstance(value, int | float)}
 
 
 def safety_warnings(findings: Sequence[Finding]) -> str:

@@ -7,6 +7,7 @@
     nemesis       fault injection
     validation    checks the nodes' output against Maelstrom's protocol
     cluster       starts, kills and pauses the nodes
+    tasks         the task group in which all of these run
 
 A node is either a process or, with --simulate, an object that runs in virtual time:
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from workbench.clock import Tasks, seeded_rng
+from workbench.clock import seeded_rng
 from workbench.model.options import DATA_DIR_VARIABLE
 from workbench.model.protocol import Malformed, NoReply, Refused
 from workbench.model.record import Pipes, Record
@@ -17,6 +17,7 @@ from workbench.run.client import InitClient, NetworkClient
 from workbench.run.network import Network
 from workbench.run.process import Process
 from workbench.run.simulation import SimulatedNode
+from workbench.run.tasks import Tasks
 from workbench.run.validation import Validator, setup_failure
 from workbench.store.node_log import NodeLog
 

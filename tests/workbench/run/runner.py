@@ -7,7 +7,9 @@ from functools import partial
 from typing import Any
 
 from workbench import clock
-from workbench.clock import SECOND, Deadlock, Interrupted, Tasks, now, now_ns, seeded_rng, until
+from workbench.checkers import raft
+from workbench.checkers.overall import run_verdict
+from workbench.clock import SECOND, Deadlock, Interrupted, now, now_ns, seeded_rng, until
 from workbench.model import schedule
 from workbench.model.finding import Finding
 from workbench.model.history import Op
@@ -22,7 +24,7 @@ from workbench.model.protocol import (
 )
 from workbench.model.record import Record, RequestTimeout
 from workbench.model.schedule import ScheduledOp
-from workbench.model.verdict import Verdict
+from workbench.model.verdict import Verdict, reason
 from workbench.run import Observer
 from workbench.run.client import NetworkClient, outcome_of
 from workbench.run.cluster import Cluster
@@ -30,8 +32,9 @@ from workbench.run.nemesis import Nemesis
 from workbench.run.network import Network
 from workbench.run.program import SIMULATION_PATCHES, Patches
 from workbench.run.services import Services
+from workbench.run.tasks import Tasks
 from workbench.run.validation import Validator, setup_failure
-from workbench.workloads import check_run, client_timeout, workload_of
+from workbench.workloads import check_history, client_timeout, workload_of
 from workbench.workloads.workload import Extras, Invocation, Worker
 
 Background = Callable[[], Coroutine[Any, Any, None]]
@@ -81,6 +84,39 @@ def execute(
         metadata.abort = replace(abort.finding, time=metadata.end)
     except Deadlock:
         metadata.abort = Finding("deadlock", time=metadata.end)
+
+
+def check_run(record: Record) -> Verdict:
+    """Runs the checkers on a finished run, and stores their results and findings in `record`.
+
+    With --strict, a violated Raft invariant or a checker's warning is recorded as a violation,
+    which makes the run invalid. Ctrl-C stops the workload's checker, whose verdict is then unknown.
+    """
+    options, metadata = record.options, record.metadata
+    if options.strict and not metadata.violation:
+        _check_raft_invariants(record)
+    stopped_early = bool(metadata.early_end)  # an interrupted analysis changes this metadata
+    try:
+        with clock.interruptible():
+            verdict = check_history(options.workload, record.history, options, stopped_early)
+    except Interrupted as signal:
+        metadata.interruption = reason("interrupted", case="analysis", by=str(signal))
+        verdict = Verdict.of(None, {})
+    if options.strict and not metadata.violation:
+        metadata.violation = next(iter(verdict.warnings), None)
+    verdict = run_verdict(record, verdict, workload_of(options).may_all_fail, stopped_early)
+    record.results, metadata.checker_findings = verdict.results, verdict.findings
+    return verdict
+
+
+def _check_raft_invariants(record: Record) -> None:
+    """Records the first violation, if any. A bug in that checker aborts the test."""
+    metadata = record.metadata
+    try:
+        findings = raft.check(record, workload_of(record.options).is_linearizable)
+        metadata.violation = next((each for each in findings if each.severity == "warning"), None)
+    except Exception as error:
+        metadata.abort = metadata.abort or reason("checker-bug", error=repr(error))
 
 
 class Runner:

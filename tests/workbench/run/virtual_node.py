@@ -68,6 +68,10 @@ class VirtualNode(Node):
         """Runs the timers that are due."""
         self._turn(self._run_due_timers)
 
+    def take_turn(self, action: Callable[..., object], *args: Any) -> None:
+        """Calls `action(*args)` as if it were a timer, so that the messages it sends go out."""
+        self._turn(action, *args)
+
     @property
     def due(self) -> float:
         """When the next timer is due on the node's clock. NEVER until the node is initialized."""

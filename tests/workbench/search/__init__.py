@@ -30,7 +30,6 @@ from workbench.explain import outcomes
 from workbench.model.finding import Finding
 from workbench.model.options import launcher, to_argv
 from workbench.model.record import Record
-from workbench.model.verdict import get_in
 from workbench.report import trace
 from workbench.report.console import Console
 from workbench.report.diagnostics import render
@@ -134,7 +133,7 @@ class Search:
         record, console = self._original, self._console
         seconds = record.options.search or _default_search_seconds(record)
         if not seconds:
-            if (get_in(record.results, "availability", "ok-fraction") or 0) > HEALTHY_OK_FRACTION:
+            if record.ok_fraction > HEALTHY_OK_FRACTION:
                 console.print("A passing run can miss rare bugs. Use --search 60 to look for them.")
             return
         with suppress(Interrupted), interruptible():

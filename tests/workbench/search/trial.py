@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
+from workbench.checkers.elle.checker import EMPTY_GRAPH
 from workbench.clock import SECOND, Stop, cpu_wait
 from workbench.explain.node_bugs import errors_in_logs
 from workbench.model import schedule
@@ -22,7 +23,6 @@ from workbench.model.options import DEFAULTS, Options, to_argv
 from workbench.model.protocol import Message
 from workbench.model.record import Record
 from workbench.model.schedule import ScheduledOp
-from workbench.model.verdict import Verdict, get_in
 from workbench.report import witness
 from workbench.report.diagnostics import render
 from workbench.report.summary import describe_failure, results_map
@@ -36,7 +36,6 @@ INVALID = "invalid-history"
 NODE_ABORTS: set[Code] = {"malformed-reply", "node-exited", "setup-timeout"}
 ERROR_NAME = re.compile(r"\w+(?:Error|Exception)\b|panic: [\w ]+")
 # Elle reports this if no transaction depends on another, which is normal in a short or faulty run.
-EMPTY_GRAPH = "empty-transaction-graph"
 
 
 class Failure(NamedTuple):
@@ -63,11 +62,9 @@ def failure_of(record: Record) -> Failure | None:
     if abort := record.metadata.abort:
         errors = ERROR_NAME.findall(abort.details.get("error") or abort.details.get("output", ""))
         return Failure(abort.code, errors) if abort.code in NODE_ABORTS else None
-    results = get_in(record.results, "workload")
-    anomalies = Verdict(None, results).anomalies
-    if get_in(results, "valid?") is not False or anomalies == [EMPTY_GRAPH]:
+    if record.validity("workload") is not False or record.anomalies == [EMPTY_GRAPH]:
         return None
-    return Failure(INVALID, set(anomalies) - {EMPTY_GRAPH})
+    return Failure(INVALID, set(record.anomalies) - {EMPTY_GRAPH})
 
 
 def strict_failure_of(record: Record) -> Failure | None:

@@ -167,8 +167,7 @@ def read_run(folder: Path) -> Record:
             unreadable[name] = str(error) if (folder / name).exists() else ""
             return default
 
-    no_options: Any = None
-    options, metadata = try_read(METADATA_FILE, _read_metadata, (no_options, Metadata()))
+    options, metadata = try_read(METADATA_FILE, _read_metadata, None) or (None, Metadata())
     return Record(
         options,
         folder,

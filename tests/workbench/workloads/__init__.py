@@ -15,11 +15,10 @@ import re
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 
-from workbench.checkers.overall import history_verdict, record_verdict
-from workbench.model.history import Op, client_events
+from workbench.checkers.overall import qualify
+from workbench.model.history import HistoryError, Op, client_events, completed_operations
 from workbench.model.options import Options, Settings
 from workbench.model.protocol import Body
-from workbench.model.record import Record
 from workbench.model.verdict import Verdict
 from workbench.workloads.workload import Workload
 
@@ -106,11 +105,14 @@ def expected_reply(request: Body, name: str = "") -> str:
 def check_history(
     name: str, ops: Sequence[Op], settings: Settings | None = None, stopped_early: bool = False
 ) -> Verdict:
-    """Checks a history with the named workload's checker. See `history_verdict`."""
+    """Runs the named workload's checker. Raises HistoryError if the history does not fit it.
+
+    A run that `stopped_early` never got to its final reads.
+    """
     workload = WORKLOADS[name](random.Random(), settings or Settings())
-    return history_verdict(workload, ops, stopped_early)
-
-
-def check_run(record: Record) -> Verdict:
-    """Checks a finished run with its workload's checker. See `record_verdict`."""
-    return record_verdict(record, workload_of(record.options)(random.Random(), record.options))
+    kinds = dict.fromkeys(op.f for op in client_events(ops))
+    if unsupported := ", ".join(f for f in kinds if not workload.supports(f)):
+        raise HistoryError(f"the workload {name} has no operation {unsupported}")
+    completions = [operation.completion for operation in completed_operations(ops)]
+    lacks_final_reads = stopped_early and workload.final_operation is not None
+    return qualify(workload.check(ops), completions, lacks_final_reads)

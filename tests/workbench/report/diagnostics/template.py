@@ -75,7 +75,7 @@ class EventText(NamedTuple):
 
 def joined(items: Sequence[Any], conjunction: str = "and") -> str:
     """Returns "a, b and c"."""
-    *others, last = map(str, items)
+    *others, last = map(str, items or [""])
     return f"{', '.join(others)} {conjunction} {last}" if others else last
 
 

@@ -19,7 +19,7 @@ from workbench.model.finding import Finding
 from workbench.model.history import shorten
 from workbench.model.options import launcher
 from workbench.model.record import Record
-from workbench.model.verdict import VERDICT_WORDS, get_in
+from workbench.model.verdict import VERDICT_WORDS
 from workbench.report import summary, witness
 from workbench.report.diagnostics import headline, render
 from workbench.report.drawing import PALETTE, tag
@@ -162,10 +162,9 @@ def _statistics(record: Record, timeline: charts.Timeline) -> Iterator[str]:
     if operations:
         metrics["Operations"] = f"{len(operations):,}"
         metrics["Served"] = f"{summary.served_fraction(operations):.1%}"
-    messages_per_op = get_in(record.results, "net", "servers", "msgs-per-op")
-    if isinstance(messages_per_op, int | float):
-        metrics["Messages per operation"] = f"{messages_per_op:.2f}"
-    for name, latency in summary.stable_latencies(record.results).items():
+    if record.messages_per_op is not None:
+        metrics["Messages per operation"] = f"{record.messages_per_op:.2f}"
+    for name, latency in record.stable_latencies.items():
         metrics[f"{name.capitalize()} stable latency"] = f"{latency:,} ms"
     if metrics:
         cards = (tag("div", tag("strong", value) + name) for name, value in metrics.items())
