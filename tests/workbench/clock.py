@@ -41,7 +41,7 @@ class Deadlock(Stop):
 
 
 class Overdue(Stop):
-    """A simulated node's turn exceeded its limit in real time."""
+    """A call into a simulated node's code took too much real time."""
 
 
 # Time
@@ -108,7 +108,8 @@ class RealTime(asyncio.SelectorEventLoop):
 
     def __init__(self) -> None:
         self._origin = time.monotonic()
-        super().__init__(selectors.SelectSelector())  # the others round timeouts to milliseconds
+        # Use select(), because epoll and poll round their timeouts to whole milliseconds.
+        super().__init__(selectors.SelectSelector())
 
     def time(self) -> float:
         return time.monotonic() - self._origin
@@ -156,7 +157,9 @@ class VirtualTime(asyncio.AbstractEventLoop):
             task = self.create_task(main)
             while not task.done():
                 if not self._calls:
-                    self.call_exception_handler({"exception": Deadlock()})  # cancels the tasks
+                    # Nothing is left to run. The handler cancels all tasks, which schedules new
+                    # calls.
+                    self.call_exception_handler({"exception": Deadlock()})
                 self._now, _, call = heappop(self._calls)
                 if not call.is_cancelled:
                     try:
@@ -187,7 +190,9 @@ class VirtualTime(asyncio.AbstractEventLoop):
     def add_signal_handler(self, number: int, callback: Any, *args: Any) -> None:
         def handle(*_: object) -> None:
             self.call_soon(callback, *args)
-            watchdog.hurry()  # the callback cannot run while a node is stuck in an endless loop
+            # If a node is stuck in an endless loop, the callback cannot run until the watchdog
+            # interrupts that node.
+            watchdog.hurry()
 
         signal.signal(number, handle)
 
@@ -207,10 +212,11 @@ def cpu_wait() -> float:
 
 
 class Watchdog:
-    """Raises Overdue from a SIGALRM handler when a simulated node's turn takes too long.
+    """Raises Overdue from a SIGALRM handler when a simulated node's code runs for too long.
 
-    It works only inside `interruptible`. Time spent waiting for a CPU does not count. Neither does
-    the time before the first alarm, during which Ctrl-Z may have suspended the process.
+    It works only inside `interruptible`. Time spent waiting for a CPU does not count toward the
+    limit. Timing begins at the first alarm rather than at `start`, so that suspending the process
+    with Ctrl-Z during a short call does not trigger the watchdog.
     """
 
     def __init__(self) -> None:
@@ -226,7 +232,7 @@ class Watchdog:
         signal.setitimer(signal.ITIMER_REAL, 0)
 
     def hurry(self) -> None:
-        """Shortens the limit of the current turn, if any, to a fraction of a second."""
+        """Makes a running watchdog fire within a second. Does nothing if it is stopped."""
         if any(signal.getitimer(signal.ITIMER_REAL)):
             self.start(ALARM_SECONDS)
 
@@ -235,7 +241,8 @@ class Watchdog:
         if self._first_alarm_at is None or self.is_suspended:
             self._first_alarm_at = time
         elif time - self._first_alarm_at >= self._limit:
-            self._first_alarm_at = None  # the node may catch the exception and continue
+            # Restart the timing, in case the node catches the exception and keeps running.
+            self._first_alarm_at = None
             raise Overdue
 
 

@@ -12,11 +12,11 @@
 | `:name`; `name`, `\\c`, `1/2`          | `Keyword`; `Symbol`                 |
 | `[1 2]`, `(1 2)`                      | `list`                              |
 | `{:a 1}`, `#{1 2}`                    | `dict`, `frozenset`                 |
-| `#tag form`, `#_ form`, `; text`      | the form alone, nothing, nothing    |
+| `#tag form`, `#_ form`, `; text`      | the untagged form; skipped; skipped |
 
-Lists and maps are not hashable, so as set members or map keys they are replaced by their
-`identity`. As in any Python set, 1 and true are the same member. The reader also accepts JSON: it
-reads `null` as nil and skips the colon after a key.
+Python's lists and dicts are not hashable, so a list or map that is a set member or a map key is
+replaced by a Symbol that holds its EDN text. As in any Python set, 1 and true are the same member.
+The reader also accepts JSON: it reads `null` as nil and skips the colon after a key.
 
 Specification: https://github.com/edn-format/edn
 """
@@ -103,10 +103,11 @@ def keyed(entries: Mapping[str, Any]) -> dict[Keyword, Any]:
 
 
 def identity(value: Any) -> Any:
-    """Returns a hashable key with Clojure's equality semantics.
+    """Returns a hashable stand-in for `value` that compares as the value would in Clojure.
 
-    In Python, 1 == 1.0 == True; in Clojure they are three different values. The key has the same
-    EDN representation as the value, so it can replace the value in results.
+    In Python, 1 == 1.0 == True; in Clojure they are three different values. None, integers,
+    strings, keywords and symbols are returned unchanged. Anything else becomes a Symbol that holds
+    the value's EDN text, so `dumps` prints the stand-in just like the value.
     """
     if value is None or type(value) in (int, str) or isinstance(value, Keyword | Symbol):
         return value
@@ -144,7 +145,8 @@ _LITERALS = {
     "##NaN": math.nan,
 }
 _CLOSERS = {"{": "}", "#{": "}", "[": "]", "(": ")"}
-_DISCARD = object()  # placeholder for a `#_` until the form to discard has been read
+# This marker is pushed when `#_` is read, and makes the reader drop the next form.
+_DISCARD = object()
 _unquote = json.JSONDecoder(strict=False).decode  # EDN uses JSON's string escapes
 
 
@@ -161,7 +163,8 @@ def read_forms(text: str) -> Iterator[tuple[int, Any]]:
     # The stack of open collections: (opening bracket, its offset, the enclosing level's forms).
     outer: list[tuple[str, int, list[Any]]] = []
     forms: list[Any] = []  # the elements of the innermost open collection
-    counted, line = 0, 1  # offset `counted` is on `line`; avoids recounting from the start
+    # Newlines are counted incrementally: `line` is the line number at text offset `counted`.
+    counted, line = 0, 1
     for token in _TOKEN.finditer(text):
         kind = token.lastgroup
         if kind is None:
@@ -189,7 +192,9 @@ def read_forms(text: str) -> Iterator[tuple[int, Any]]:
                 forms.append(_DISCARD)
                 continue
             elif outer:
-                break  # report the collection: the missing quote may be on an earlier line
+                # The missing quote may be on an earlier line, so report the unclosed collection
+                # that contains the string instead.
+                break
             else:
                 raise ValueError("unterminated string")
         except ValueError as error:
@@ -253,7 +258,8 @@ def dumps(value: Any, sort_keys: bool = False) -> str:
     """
     if value is None:
         return "nil"
-    if isinstance(value, int):  # the most frequent types come first
+    # For speed, the most frequent types are tested first.
+    if isinstance(value, int):
         if value is True or value is False:
             return "true" if value else "false"
         return str(value) if MIN_INT64 <= value <= MAX_INT64 else f"{value}N"

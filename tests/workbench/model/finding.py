@@ -11,7 +11,7 @@ from typing import Any, Literal, get_args
 
 from workbench.model.edn import Keyword, keyed
 
-# Found in the history by the workload's checker.
+# The codes of findings that a workload's checker derives from the history.
 HistoryCode = Literal[
     "aborted-read",
     "always-nil",
@@ -54,7 +54,8 @@ HistoryCode = Literal[
     "vacuous-model",
     "wrong-final-count",
 ]
-# Raft's safety invariants. `make why` generates a page with the same name for each.
+# The codes for violations of Raft's safety invariants. For each code, `make why` generates a page
+# named <code>.html that explains the invariant.
 RaftSafetyCode = Literal[
     "commit-before-reply",
     "election-restriction",
@@ -73,7 +74,7 @@ RaftCode = Literal[
     "no-election",
     "raft-unchecked",
 ]
-# Found while the test runs: protocol violations, and events that stop the run.
+# The codes of findings made while a test runs: protocol violations, and events that stop the run.
 ProtocolCode = Literal[
     "cannot-simulate",
     "cannot-start",
@@ -95,7 +96,7 @@ ProtocolCode = Literal[
     "write-failed",
     "wrong-source",
 ]
-# Derived from the record after the run.
+# The codes of findings that are derived from a run's record after the run has ended.
 RunCode = Literal[
     "cas-type-mismatch",
     "challenge-goals",
@@ -120,8 +121,9 @@ RunCode = Literal[
 ]
 Code = Literal[HistoryCode, RaftCode, ProtocolCode, RunCode]
 
-# In reporting order. A cause explains why operations failed, a reason explains why the
-# verdict is not valid, and a warning is a bug that Maelstrom tolerates.
+# The severities, in the order in which findings are printed. A "cause" explains why operations
+# failed, a "reason" explains why the verdict is invalid or unknown, a "warning" is a bug that
+# Maelstrom tolerates, and a "note" is only informational.
 Severity = Literal["cause", "reason", "warning", "note"]
 SEVERITIES = get_args(Severity)
 SAFETY_CODES = {*get_args(HistoryCode), *get_args(RaftSafetyCode)}
@@ -129,7 +131,10 @@ SAFETY_CODES = {*get_args(HistoryCode), *get_args(RaftSafetyCode)}
 
 @dataclass(frozen=True)
 class Finding:
-    """A problem and its evidence. The template of each code shows how it uses the fields.
+    """A problem and its evidence.
+
+    What `nodes`, `keys` and the other fields mean depends on the code; see the code's template in
+    `report/diagnostics`.
 
     `details` holds EDN values specific to the code. Three keys mean the same for all codes: "case"
     selects a variant of the template, "type" is the type of a request or an anomaly, and "output"

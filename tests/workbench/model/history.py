@@ -14,7 +14,7 @@ from typing import Any
 from workbench.model import edn
 from workbench.model.edn import Keyword
 
-MAX_VALUE_CHARS = 60  # default limit for a value inside a sentence
+MAX_VALUE_CHARS = 60  # default length limit for a value quoted in a diagnostic
 MAX_EXCERPT_CHARS = 300  # default limit for a quoted message or line of output
 EVENT_TYPES = ("invoke", "ok", "fail", "info")
 OUTCOMES = ("ok", "rejected", "unavailable", "unknown")  # see `outcome`
@@ -102,10 +102,11 @@ class Operation:
 
 
 def outcome(completion: Op | Operation) -> str:
-    """Classifies a completion as one of OUTCOMES, splitting Jepsen's :fail in two.
+    """Returns the outcome of a completed operation, as one of OUTCOMES.
 
-    "rejected" means that the node served the request but its precondition did not hold (errors 20
-    and 22). Any other failure, including a read that timed out, is "unavailable".
+    Jepsen's :ok is "ok" and its :info is "unknown". A :fail is "rejected" if the node served the
+    request but the precondition did not hold (errors 20 and 22). Any other :fail, including a read
+    that timed out, is "unavailable".
     """
     if completion.type != "fail":
         return "ok" if completion.type == "ok" else "unknown"
@@ -140,9 +141,10 @@ def completed_operations(
 ) -> Iterator[Operation]:
     """Yields the clients' operations in order of completion, without those still outstanding.
 
-    `pending` maps each process to its outstanding invocation; pass the same dict again to process
-    a history incrementally. Raises HistoryError for a completion without an invocation, except in
-    transactions: Elle's example histories omit invocations, so these are paired with themselves.
+    `pending` maps each process to its outstanding invocation; pass the same dict again to process a
+    history incrementally. Raises HistoryError for a completion without an invocation. Transactions
+    are exempt, because Elle's example histories omit their invocations: such a completion is paired
+    with itself.
     """
     pending = {} if pending is None else pending
     for op in ops:
@@ -201,7 +203,8 @@ def by_key(ops: Iterable[Op]) -> dict[Any, list[Op]]:
             f"{show(keyless.value)}, not {form}"
         )
     keys: dict[Any, list[Op]] = {}
-    key_of: dict[int | str, Any] = {}  # each process's current key; completions may omit it
+    # A completion may omit the key, so remember the key of each process's latest invocation.
+    key_of: dict[int | str, Any] = {}
     for op in events:
         value = op.value
         if op.type == "invoke" or has_key(op):
@@ -213,7 +216,8 @@ def by_key(ops: Iterable[Op]) -> dict[Any, list[Op]]:
 
 def has_key(op: Op) -> bool:
     """Returns whether the event's value has the form [key value], or [key [from to]] for a cas."""
-    if op.f == "txn":  # a transaction with two micro-operations only looks like a pair
+    # A transaction has no key, even if its value happens to be a list of two elements.
+    if op.f == "txn":
         return False
     return _is_pair(op.value) and (op.f != "cas" or _is_pair(op.value[1]))
 
@@ -243,5 +247,5 @@ def node_faults(events: Iterable[Op]) -> Iterator[tuple[int, str, str]]:
     for op in events:
         if op.process == "nemesis" and isinstance(op.value, dict):
             for node, change in op.value.items():
-                if isinstance(change, Keyword):  # other faults map nodes to numbers
+                if isinstance(change, Keyword):  # skips the clock fault, whose values are rates
                     yield op.time, node, change.name

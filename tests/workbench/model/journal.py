@@ -23,10 +23,12 @@ from typing import Any
 from workbench.model.history import MAX_VALUE_CHARS, shorten
 from workbench.model.protocol import Body, Message
 
-MAX_MESSAGES_KEPT = 200_000  # half from the start of the run, half from its end
+# The journal keeps at most this many messages: half from the start of a run and half from its end.
+MAX_MESSAGES_KEPT = 200_000
 MAX_BODY_CHARS = 1_000  # longer bodies are truncated in messages.jsonl
-BODY_MEMORY_BUDGET = 20_000_000  # characters; once exceeded, bodies are truncated in memory too
-# Shared, because json.dumps would build a new encoder for every message.
+# Once the bodies in memory total this many characters, new ones are truncated to MAX_BODY_CHARS.
+BODY_MEMORY_BUDGET = 20_000_000
+# One encoder is reused for speed: json.dumps would build a new one for every message.
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
 _ID_FIELD = re.compile(r', "(msg_id|in_reply_to)": \d+|"(msg_id|in_reply_to)": \d+(, )?')
 
@@ -55,11 +57,12 @@ class Envelope:
     msg_id: Any = None
     in_reply_to: Any = None
     lost: str = ""  # the fault that dropped it, or "down" if the receiver was not running
-    is_whole: bool = True  # stored explicitly, because a truncated body can still be valid JSON
+    # False if `body` was truncated. Parsing cannot detect that, as the rest may be valid JSON.
+    is_whole: bool = True
 
     @property
     def payload(self) -> str:
-        """The body's text without msg_id and in_reply_to, which differ even between retries."""
+        """The body's text without msg_id and in_reply_to, so that retries compare equal."""
         return _ID_FIELD.sub("", self.body)
 
     @property

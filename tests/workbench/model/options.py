@@ -14,7 +14,8 @@ from typing import Any
 
 DEFAULT_WORKLOAD = "lin-kv"  # also assumed for a history that matches several workloads
 DEFAULT_NODES = ("n1", "n2", "n3", "n4", "n5")
-DEFAULT_BUDGET = 1_200_000  # states that the lin-kv checker may visit, about 400 bytes each
+# The number of configurations that the lin-kv checker may explore. Each takes about 400 bytes.
+DEFAULT_BUDGET = 1_200_000
 CAS_NO_EFFECT, CAS_MISMATCH = "nothing", "mismatch"  # the values of --failed-cas
 JEPSEN_KINDS = ("one", "majority", "majorities-ring", "minority-third")  # partition kinds
 KILL_TARGETS = ("one", "minority", "majority", "all")
@@ -26,17 +27,17 @@ FLAG_NAMES = {"workload": "-w", "schedule": "--operations"}  # other flags are n
 
 @dataclass(frozen=True, kw_only=True)
 class Settings:
-    """The options that a workload and its checker read. `maelstrom check` has only these."""
+    """The options that workloads and checkers read, shared by the `test` and `check` commands."""
 
     node_count: int = 1
     topology: str = "grid"
     key_count: int = 10  # keys in use by transactions at any one time
     max_txn_length: int = 4  # in micro-operations
-    max_writes_per_key: int = 16  # after this many writes, a key is retired
+    max_writes_per_key: int = 16  # a key is replaced by a new one after this many writes
     consistency_models: tuple[str, ...] = ("strict-serializable",)
     lenient: bool = False  # whether lin-kv ignores error 20, as the real Maelstrom does
     recovery: float = 10.0  # seconds without faults before the final reads
-    budget: int = DEFAULT_BUDGET  # per lin-kv key
+    budget: int = DEFAULT_BUDGET  # the lin-kv checker's search limit, per key
     initial_value: Any = None  # a register's value before any write; None if the key is absent
     failed_cas: str = CAS_NO_EFFECT
 
@@ -83,7 +84,7 @@ class Options(Settings):
     log_net_send: bool = False
     log_net_recv: bool = False
 
-    command: tuple[str, ...] = ()  # as the user typed it, plus the seed
+    command: tuple[str, ...] = ()  # the command line that the user typed, with --seed added
     notes: tuple[str, ...] = ()  # remarks about implied or ignored flags, printed at startup
 
     @property
@@ -124,7 +125,8 @@ def launcher() -> str:
 def to_argv(options: Options) -> list[str]:
     """Returns the `./maelstrom test` arguments that reproduce these options, omitting defaults."""
     path = os.path.relpath(options.bin)
-    values = {"workload": "", "bin": "", **vars(options)}  # puts these two first
+    # The two empty entries move -w and --bin to the front of the command line.
+    values = {"workload": "", "bin": "", **vars(options)}
     values["bin"] = options.bin if path.startswith("..") else path
     values["data_dirs"] = options.data_dirs and KILLING_FAULTS.isdisjoint(options.nemesis)
     values["constants"] = tuple(f"{name}={json.dumps(n)}" for name, n in options.constants)

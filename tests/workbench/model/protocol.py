@@ -49,7 +49,8 @@ class Refused(Exception):
 class Malformed(ValueError):
     """A reply does not have the form that its workload requires.
 
-    The arguments are the details of a "malformed-reply" finding; its template lists the cases.
+    The arguments become the details of a "malformed-reply" finding. `case` names what is wrong,
+    such as "missing-field"; `report/diagnostics/protocol.py` lists the possible names.
     """
 
     def __init__(self, case: str, **details: Any) -> None:
@@ -57,11 +58,11 @@ class Malformed(ValueError):
 
 
 class Crashed(Exception):
-    """Raised by an operation to complete with an unknown outcome and retire its client."""
+    """Simulates a client crash: the operation ends as :info, and its process is replaced."""
 
 
 class RunFailure(Stop):
-    """Stops the run with a finding about these nodes."""
+    """Stops the run. The arguments describe the problem, and are stored as `finding`."""
 
     def __init__(
         self, code: Code, *nodes: str, severity: Severity = "reason", **details: Any
@@ -92,7 +93,10 @@ class Client(Protocol):
 
 
 def expect(reply: Body, type: str, keys: set[str]) -> None:
-    """Raises Malformed unless the reply has this type and exactly `keys`, apart from its ids."""
+    """Raises Malformed unless the reply has this type and exactly the fields in `keys`.
+
+    The fields "type", "msg_id" and "in_reply_to" are always allowed.
+    """
     if reply.get("type") != type:
         raise Malformed("wrong-type", expected_type=type)
     if missing := sorted(keys - reply.keys()):

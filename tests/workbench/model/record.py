@@ -27,14 +27,19 @@ Value = TypeVar("Value")
 class Pipes:
     """A snapshot of the state of a node's stdin and stdout."""
 
-    unread_since: int | None = None  # ns; if input is waiting, when the node last read from stdin
+    # When the node last read from stdin (ns), if it has stopped reading its input; otherwise None.
+    unread_since: int | None = None
     partial_bytes: int = 0  # length of an unterminated line on stdout
     partial_line: str = ""  # an excerpt of that line
     is_closed: bool = False  # whether the node has closed stdout
 
     @classmethod
     def of(cls, unread_since: int | None, buffered: bytes, is_closed: bool) -> Pipes:
-        """Takes a snapshot. Ignores buffered output with an open brace: it may still be growing."""
+        """Builds a snapshot. `buffered` is the node's output since its last newline.
+
+        That output is ignored if it has an unclosed brace, because the node may simply be in the
+        middle of writing a message.
+        """
         if buffered.count(b"{") > buffered.count(b"}"):
             buffered = b""
         excerpt = shorten(buffered.decode(errors="replace"))
@@ -54,10 +59,12 @@ class RequestTimeout:
 class Metadata:
     """Facts about a run beyond its history and journal. Stored in metadata.json."""
 
-    unanswered: list[RequestTimeout] = field(default_factory=list)  # only the earliest timeouts
+    # The requests that timed out. If there are many, only the earliest are kept.
+    unanswered: list[RequestTimeout] = field(default_factory=list)
     live_findings: list[Finding] = field(default_factory=list)  # found while the test ran
     checker_findings: list[Finding] = field(default_factory=list)
-    clients: list[str] = field(default_factory=list)  # client id, by history index
+    # The id of the client behind each event of the history, such as "c7"; "" for the nemesis.
+    clients: list[str] = field(default_factory=list)
     violation: Finding | None = None  # a protocol violation or, with --strict, the first warning
     abort: Finding | None = None  # why the run could not continue
     interruption: Finding | None = None
@@ -108,8 +115,10 @@ class Record:
     metadata: Metadata = field(default_factory=Metadata)  # metadata.json
     results: Results = field(default_factory=dict)  # results.edn
     # Not stored:
-    unreadable_files: dict[str, str] = field(default_factory=dict)  # name -> error; "" if missing
-    steps: list[ScheduledOp] = field(default_factory=list)  # all operations except final reads
+    # Maps the name of each file that could not be read to the error, or to "" if it is missing.
+    unreadable_files: dict[str, str] = field(default_factory=dict)
+    # The operations that were invoked, except for final reads, in a form that can be replayed.
+    steps: list[ScheduledOp] = field(default_factory=list)
     query_cache: dict[CachedQuery[Any], tuple[Any, Any]] = field(default_factory=dict, init=False)
 
     @property
@@ -168,7 +177,10 @@ class Record:
         return value if isinstance(value, int | float) else None
 
     def cause_or(self, severity: Severity) -> Severity:
-        """Returns the severity for a node's bug: "cause" in an invalid run, else `severity`."""
+        """Returns "cause" if the run is invalid, and otherwise `severity`.
+
+        This makes a bug in a node the first thing reported when it may explain a failed run.
+        """
         return "cause" if self.valid is False else severity
 
     # Queries over the history and the journal
@@ -269,7 +281,11 @@ class Record:
 
     @CachedQuery
     def unanswered(self) -> list[tuple[RequestTimeout, Call]]:
-        """The requests that timed out, except those that overlap the journal's gap."""
+        """The requests that timed out, each with its entry in `calls`.
+
+        A request is left out if the journal evicted messages from the time when it was pending,
+        because its reply could be among them.
+        """
         start, end = self.gap
         return [
             (timeout, call)

@@ -14,7 +14,8 @@ from workbench.model import edn
 from workbench.model.edn import Keyword
 
 MAX_START_SECONDS = 10_000
-TIME_DECIMALS = 4  # 0.1 ms, less than the latency of any message
+# Times are rounded to 0.1 ms, which is too little to matter next to the delay of a message.
+TIME_DECIMALS = 4
 
 
 class ScheduledOp(NamedTuple):

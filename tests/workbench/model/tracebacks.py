@@ -24,7 +24,8 @@ ERROR_START = re.compile(
     r"\.rb:\d+:in .*\(\S+\)$|^\*\* \(\w|^(PHP )?\w[\w ]+: .* in \S+(:| on line )\d+$|"
     r"^error \d+: |^the handler of '"
 )
-# Go writes "fatal error: ", the error and the newline separately, so log lines can interleave.
+# Go prints "fatal error: ", the error and the newline in separate writes, so another goroutine's
+# log output can land on the same line. This pattern is used to strip that output.
 GO_INTERLEAVED_LOG = re.compile(r"(\bfatal error:\D*?) ?\d{4}/\d\d/\d\d \d\d:.*")
 INNER_PREFIX = " ---> "  # introduces an inner exception in C#
 STACK_FRAME = re.compile(r"\s+at \S.*[)\d]$")  # JavaScript, Java or C#
@@ -66,7 +67,8 @@ def logged_errors(lines: Iterable[str]) -> Iterator[LoggedError]:
             in_python = bool(PYTHON_TRACEBACK.match(line))
             error, places = "" if in_python else line, _places(line)
         elif not error and STACK_FRAME.match(line) and re.match(rf"\S|{INNER_PREFIX}", previous):
-            # These languages have no marker: the error is the line before the first frame.
+            # JavaScript, Java and C# have no fixed prefix for an error, so take the line before the
+            # first stack frame.
             error, places = previous.removeprefix(INNER_PREFIX), _places(line)
         elif error and is_indented:
             places += _places(line)

@@ -17,7 +17,7 @@ VALID = Keyword("valid?")
 UNKNOWN = Keyword("unknown")
 VERDICT_WORDS = {True: "valid", False: "invalid", None: "unknown"}
 
-# The result entries that list anomalies, and the name under which each anomaly is reported.
+# Maps each key of a checker's results that lists anomalies to the name reported for them.
 ANOMALY_BY_ENTRY = {
     "duplicated": "duplicated",  # unique-ids
     "errors": "errors",  # echo and the counters
@@ -34,10 +34,11 @@ class Verdict:
     # The map that Maelstrom prints under :workload. It holds Findings, which are rendered as text
     # when results.edn is written.
     results: Results
-    # Reasons explain an invalid or unknown verdict. Warnings are anomalies that Jepsen's checker
-    # misses; they do not affect `valid`.
+    # Findings of severity "reason" explain why the verdict is invalid or unknown. Those of severity
+    # "warning" are anomalies that Jepsen's checker misses; they do not affect `valid`.
     findings: list[Finding] = field(default_factory=list)
-    # The data for the checker's files, by path in the run's folder. See `report.drawing.file_text`.
+    # The extra files to write, such as diagrams: maps a path in the run's folder to the data that
+    # `report.drawing.file_text` renders into that file.
     files: dict[str, Any] = field(default_factory=dict)
 
     @classmethod
@@ -71,8 +72,8 @@ class Verdict:
 def anomaly_names(results: Results) -> list[str]:
     """Returns the sorted names of the anomalies in a checker's results.
 
-    Elle and the kafka checker list these names. For the other checkers, they are derived from the
-    non-empty entries in ANOMALY_BY_ENTRY.
+    The results of Elle and of the kafka checker contain a list of these names. For the other
+    checkers, each non-empty entry of the results is looked up in ANOMALY_BY_ENTRY.
     """
     for key in ("anomaly-types", "bad-error-types"):
         if types := get_in(results, key):
@@ -88,7 +89,7 @@ def reason(
     count: int = 1,
     **details: Any,
 ) -> Finding:
-    """Returns a reason for an invalid or unknown verdict, with `events` as its evidence."""
+    """Returns a finding that explains an invalid or unknown verdict and cites `events`."""
     indices = [op.index for op in events]
     return Finding(code, "reason", [], [*keys], [*values], indices, count=count, details=details)
 
@@ -118,7 +119,8 @@ def get_in(results: Any, *names: Any) -> Any:
 def invalid_parts(results: Results, path: str = "") -> Iterator[Finding]:
     """Yields a finding for each innermost part of the results that is not valid.
 
-    This explains the real Maelstrom's results, which only have entries such as `:lost [17]`.
+    This is the fallback for runs of the real Maelstrom, whose results contain no findings, only raw
+    entries such as `:lost [17]`.
     """
     verdict = get_in(results, "valid?")
     if verdict is True:
@@ -137,11 +139,14 @@ def invalid_parts(results: Results, path: str = "") -> Iterator[Finding]:
 
 
 def type_change(value: Any, written: Container[Any], *key: Any) -> dict[str, Any]:
-    """Returns the details for a value that was written as an integer but read as another type.
+    """Detects that an integer was written, but was read back as a float or a string.
 
     Some languages convert integers to floats, or to strings when they are the keys of an object.
-    `value` is an identity. `written` holds values or, if a key is given, (key, value) pairs.
-    Returns {} if no such integer was written.
+    `value` is the value that was read, after conversion by `edn.identity` (which turns a float into
+    a Symbol). `written` holds the written values or, if a key is given, (key, value) pairs.
+
+    Returns details for a finding, such as {"integer": 3, "read_as": "float"}, or {} if `value` does
+    not correspond to a written integer.
     """
     match = re.fullmatch(r"([0-9]{1,18})(\.0)?", str(value))
     if not (match and isinstance(value, str | Symbol)):

@@ -34,8 +34,9 @@ class Console:
 
     def __init__(self, is_quiet: bool = False) -> None:
         self._is_quiet = is_quiet
-        self.log: list[str] = []  # includes lines that were not shown
-        self._out = sys.stdout  # a simulated node redirects sys.stdout during its turns
+        self.log: list[str] = []  # all lines, including those hidden from stdout
+        # Saved now, because sys.stdout is redirected while a simulated node's code runs.
+        self._out = sys.stdout
         self._is_terminal = self._out.isatty() and os.environ.get("TERM") != "dumb"
         # NO_COLOR: see https://no-color.org
         self._has_colours = self._is_terminal and not os.environ.get("NO_COLOR")
@@ -165,6 +166,7 @@ class Progress(Observer):
         if leadership := leader(self.states):
             node_id, term = leadership
             parts.append(f"leader {node_id} (term {term})")
-        elif self.states:  # otherwise the nodes may not use a leader at all
+        # Mention a missing leader only if the nodes log roles; other nodes may not have one.
+        elif self.states:
             parts.append("no known leader")
         return ", ".join([*parts, faults] if faults else parts)

@@ -51,7 +51,11 @@ Point = tuple[float, float]
 
 
 def file_text(data: Analysis | Finding | list[Finding], record: Record) -> str:
-    """Renders an entry of `Verdict.files`: a register, a cycle, or examples of one anomaly."""
+    """Returns the content of one of the files in `Verdict.files`.
+
+    An Analysis is drawn as the partial linearizations of a register, a single Finding is drawn as a
+    dependency cycle, and a list of findings is written as text.
+    """
     if isinstance(data, Analysis):
         return _draw_linearizations(data, record)
     if isinstance(data, Finding):
@@ -160,14 +164,16 @@ def _draw_cycle(finding: Finding, record: Record) -> str:
 TRACK_LEFT = 110
 TRACK_HEIGHT = 54  # one track per process
 STEP_SPACING = 6  # between consecutive linearization points
-EVENT_SPACING = 50  # must fit all the linearization points of a path
+# The minimum distance between events. It leaves room for several linearization points.
+EVENT_SPACING = 50
 MAX_LABEL_CHARS = 24
 
 
 def _draw_linearizations(analysis: Analysis, record: Record) -> str:
     """Draws the operations around one that cannot be linearized. Time runs from left to right.
 
-    Each chain of arrows is a partial linearization, and ends in red at that operation.
+    Each chain of arrows is one attempt to linearize the history. Its last arrow is red, and points
+    at the operation that cannot be linearized.
     """
     failed, finding = analysis.failed, analysis.finding
     assert failed and finding
@@ -216,7 +222,11 @@ def _label(op: Operation) -> str:
 
 
 def _relevant_operations(analysis: Analysis, failed: Operation) -> list[Operation]:
-    """Selects the operations on the final paths, and the ok ones concurrent with `failed`."""
+    """Selects the operations to draw.
+
+    These are the operations of the longest partial linearizations, and the ok operations that are
+    concurrent with `failed`.
+    """
     on_paths = {step.operation.invocation.index for path in analysis.final_paths for step in path}
     start, end = failed.invocation.index, failed.end_index or 0
     return [

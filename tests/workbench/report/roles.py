@@ -1,7 +1,7 @@
 """Reconstructs each node's Raft role over time from its log.
 
 Both raft.py and the tutorial's Raft log a line in a fixed format whenever their role or term
-changes. The workbench's marks supply the starts, kills and pauses.
+changes. Starts, kills and pauses come from the "---" lines that the workbench adds to the log.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
 """Selects the messages that explain a failure, for the trace and for the HTML report.
 
-Requests are paired with their replies, repetitions are folded, and each of the resulting exchanges
-gets a weight: its relevance to the first anomaly. When space is short, the lightest are omitted.
+Each request is paired with its reply to form an *exchange*, and repeated exchanges are *folded*,
+that is, collapsed into one with a count. Each exchange then gets a *weight*, which estimates its
+relevance to the first anomaly. When space is short, those with the lowest weights are omitted. The
+messages that prove the anomaly are *marked* (▶ in a trace), and are always shown.
 """
 
 from __future__ import annotations
@@ -21,14 +23,25 @@ from workbench.model.journal import Envelope, mask_numbers
 from workbench.model.record import Record
 from workbench.report import witness
 
-# Matches any request but a read or a poll, and a transaction with a write or an append.
+# Matches the body of a request that may change state: a transaction that contains a write or an
+# append, or any other type of request except a read or a poll.
 WRITE_REQUEST = re.compile(r'"type": "(?!read|txn|poll)|\["(w|append)"')
-INTEGER = re.compile(r"(?<![A-Za-z\d.])\d+(?!\.?\d)")  # not part of a float or of a name like n0
-CRASH_SUSPECTS = 6  # if a node crashed, this many final messages are never folded
+# Matches an integer, but not digits that are part of a float or of a name like n0.
+INTEGER = re.compile(r"(?<![A-Za-z\d.])\d+(?!\.?\d)")
+# If the run was aborted, for example by a crash, this many final messages are shown individually,
+# because one of them may have caused it.
+CRASH_SUSPECTS = 6
+# Identical exchanges are collapsed into one line if there are at least this many.
 MIN_IDENTICAL_TO_FOLD = 2
-MIN_SIMILAR_TO_FOLD = 10  # similar messages, such as heartbeats, differ only in their numbers
-TYPE_WEIGHT = 0.3  # relative to a key or value of the anomaly
-MIN_RELATIVE_WEIGHT = 0.1  # anything lighter is omitted even if there is room for it
+# Exchanges that differ only in their numbers, such as heartbeats, count as similar. They are
+# collapsed into one line if there are at least this many.
+MIN_SIMILAR_TO_FOLD = 10
+# How much a message's type adds to its weight, where containing a key or value of the anomaly adds
+# 1. Both amounts are divided by how often the type, key or value occurs.
+TYPE_WEIGHT = 0.3
+# In a trace that has to be shortened, lines below this fraction of the highest weight are omitted
+# even if there is room for them.
+MIN_RELATIVE_WEIGHT = 0.1
 
 
 @dataclass
@@ -38,7 +51,8 @@ class Exchange:
     request: Envelope  # may also be a one-way message
     reply: Envelope | None
     has_client: bool
-    repeats: list[Envelope] = field(default_factory=list)  # requests folded into this exchange
+    # The later requests that repeat this one, and are shown only as a count.
+    repeats: list[Envelope] = field(default_factory=list)
     are_repeats_identical: bool = True
     weight: float = 0
 
@@ -57,7 +71,8 @@ class Selection:
         self._record = record
         self.marked = witness.message_ids(record)
         self.stale_reads = _stale_reads(record)
-        # The integers in the first anomaly, as strings. The values include the keys.
+        # The integers that the first anomaly mentions, as strings. `keys` has those in its keys,
+        # and `values` has those in either its keys or its values.
         reason = witness.first_reason(record)
         keys, values = (reason.keys, reason.values) if reason else ([], [])
         self.keys = set(integers_in(edn.dumps(keys)))
@@ -67,7 +82,10 @@ class Selection:
         self._share_weight_with_requests()
 
     def messages(self, limit: int) -> list[Envelope]:
-        """Returns the marked messages and the heaviest others, in the order of sending."""
+        """Returns the most relevant messages, in the order sent.
+
+        These are all messages that prove the anomaly, and as many others as `limit` allows.
+        """
         weights = {
             message.id: math.inf if message.id in self.marked else exchange.weight
             for exchange in self.exchanges
@@ -78,10 +96,12 @@ class Selection:
         return [self._record.journal[ids[position]] for position in sorted(kept)]
 
     def _fold(self, exchanges: list[Exchange]) -> list[Exchange]:
-        """Folds repeated client reads, and repeated exchanges between servers, into the first.
+        """Collapses each group of repeated exchanges into the first exchange of the group.
 
-        A fold never spans a barrier: a marked exchange or a client's write. For traffic between
-        servers, only the last write is a barrier.
+        This applies to clients' reads and to traffic between servers. Repetitions are not collapsed
+        across a *barrier*, an exchange whose position in the order matters. Every exchange that
+        proves the anomaly is a barrier. Client reads are also separated by every client write, and
+        traffic between servers by the last client write.
         """
         pinned = set(self.marked)
         if self._record.metadata.abort:
@@ -97,7 +117,8 @@ class Selection:
             request = exchange.request
             content = " ".join(f"{message.payload} {message.lost}" for message in exchange.messages)
             ids = client_barriers if exchange.has_client else server_barriers
-            # Using both bisections gives each barrier an interval of its own.
+            # Identify the interval between barriers that the request is in. The two bisections
+            # differ only for a barrier itself, so a barrier is never grouped with another exchange.
             interval = bisect_left(ids, request.id), bisect_right(ids, request.id)
             if exchange.has_client:
                 return content, interval
@@ -121,10 +142,11 @@ class Selection:
         return sorted(folded + exchanges, key=lambda exchange: exchange.request.id)
 
     def _weigh(self) -> None:
-        """Weighs each exchange by the clues that it shares with the anomaly.
+        """Sets the weight of each exchange from the keys and values it shares with the anomaly.
 
-        As in tf-idf, rare clues and rare message types count for more than common ones. Reads and
-        failed writes count half, and the weight decays with the distance from the marked exchanges.
+        As in tf-idf, rare keys, values and message types count for more than common ones. Reads and
+        failed writes count half, and the weight decreases with the distance from the exchanges that
+        prove the anomaly.
         """
         clues = [self._clues(exchange) for exchange in self.exchanges]
         frequency: Counter[str] = Counter()
@@ -150,7 +172,8 @@ class Selection:
         """Returns the anomaly's keys, values and key-value pairs that occur in an exchange."""
         numbers = integers_in(" ".join(message.payload for message in exchange.messages))
         clues = self.values.intersection(numbers)
-        # Small values occur everywhere, but they are rare right after the anomaly's key.
+        # A small number can occur in a message by coincidence. It is better evidence if it directly
+        # follows the anomaly's key, so count that pair separately.
         for key, value in pairwise(numbers):
             if key in self.keys:
                 clues.add(f"{key}:")
@@ -159,9 +182,11 @@ class Selection:
         return clues
 
     def _share_weight_with_requests(self) -> None:
-        """Keeps a client's request together with the messages that its node exchanges meanwhile.
+        """Adjusts weights so that a client's request is shown with the messages that it causes.
 
-        The request weighs as much as the heaviest of them, and each at least half of the request.
+        These are taken to be the messages that its node sends or receives while the request is
+        pending. The request's weight is raised to the highest of their weights, and each of their
+        weights is raised to at least half of the request's.
         """
         pending: list[Exchange] = []
         for exchange in self.exchanges:
@@ -187,18 +212,21 @@ def integers_in(text: str) -> list[str]:
 
 
 def heaviest(weights: Sequence[float], max_lines: int) -> set[int]:
-    """Returns the positions of the lines to keep so that they fit into `max_lines`.
+    """Returns the positions of the highest-weighted lines that fit into `max_lines`.
 
-    Each run of omitted lines takes up one line. A line of infinite weight is always kept.
+    Each gap of consecutive omitted lines counts as one line, because a note is printed in its
+    place. A line of infinite weight is always kept.
     """
     positions = range(len(weights))
     if len(weights) <= max_lines:
         return set(positions)
     sentinels = {-1, len(weights)}
-    kept, room = set(sentinels), max_lines - 1  # initially everything is one gap
+    # At first all lines are omitted, and the note for that single gap takes up one line.
+    kept, room = set(sentinels), max_lines - 1
     min_weight = MIN_RELATIVE_WEIGHT * max((weight for weight in weights if weight < 1), default=0)
     for position in sorted(positions, key=lambda i: (weights[i], i), reverse=True):
-        # Splitting a gap costs two lines, shortening it costs one, and closing it is free.
+        # Keeping a line adds two lines of output if it splits a gap in two, one if it is at the
+        # edge of a gap, and none if it replaces the note for a one-line gap.
         cost = 2 - len(kept & {position - 1, position + 1})
         budget = room if weights[position] > min_weight else 0
         if weights[position] == math.inf or cost <= budget:
@@ -208,7 +236,7 @@ def heaviest(weights: Sequence[float], max_lines: int) -> set[int]:
 
 
 def _exchanges(record: Record) -> list[Exchange]:
-    """Pairs up the messages until the failure, except for setup messages such as init."""
+    """Pairs the requests sent up to the failure with their replies. Skips setup, such as init."""
     workload_clients, end = set(record.metadata.clients), witness.end(record)
     exchanges, reply_ids = [], set()
     for message in record.messages:
@@ -236,7 +264,9 @@ def _stale_reads(record: Record) -> set[int]:
     for message in record.messages:
         if "seq-kv" in (message.src, message.dest) and not message.is_whole:
             break
-        if message.dest == "seq-kv" and message.msg_id is None:  # its outcome cannot be tracked
+        # A request without a msg_id cannot be matched to its reply, so the key's value is unknown
+        # from here on.
+        if message.dest == "seq-kv" and message.msg_id is None:
             body = message.content
             versions[json.dumps(body.get("key"))] += [body.get("value", body.get("to")), unknown]
         request = record.request_by_reply.get(message.id)
@@ -245,7 +275,8 @@ def _stale_reads(record: Record) -> set[int]:
         body = request.content
         values = versions[json.dumps(body.get("key"))]
         if message.type == "write_ok":
-            # seq-kv may apply a write to a past state that already has this value, as a no-op.
+            # If the key had this value before, seq-kv may have treated the write as a no-op on that
+            # old state, so the latest value is unknown.
             values.append(unknown if body.get("value") in values else body.get("value"))
         elif message.type == "cas_ok" and body.get("from") != body.get("to"):
             values.append(body.get("to"))

@@ -104,7 +104,7 @@ def safety_warnings(findings: Sequence[Finding]) -> str:
 
 
 def describe_failure(record: Record) -> str:
-    """Returns the first reason for a failure, for display next to its trace."""
+    """Returns the text that explains a failure, for display next to its trace."""
     findings = filter(None, [witness.first_reason(record), *isolated_nodes(record)])
     return "\n".join(render(finding, record, label=False) for finding in findings)
 
@@ -112,7 +112,7 @@ def describe_failure(record: Record) -> str:
 def results_map(record: Record, findings: Sequence[Finding] = ()) -> Results:
     """Returns the content of results.edn: the findings as data and text, and then the results."""
     forms = [finding.to_edn() | {Keyword("text"): finding} for finding in findings]
-    # The verdict must stay the last entry, where `serve` looks for it.
+    # The :valid? entry must stay last, because `serve` looks for it at the end of the file.
     entries = ({Keyword("findings"): forms} if forms else {}) | record.results
     results: Results = rendered(entries, record)
     return results

@@ -29,7 +29,7 @@ from workbench.workloads import workload_of
 
 MARK = "▶"
 MAX_LINES = 30
-MESSAGE_WIDTH = 120  # characters; marked messages may be longer
+MESSAGE_WIDTH = 120  # characters; messages marked with ▶ may be longer
 STALE_READ_NOTE = "  (stale, which seq-kv allows)"
 
 
@@ -40,7 +40,7 @@ class Line(NamedTuple):
     id: int  # the message's journal id, which breaks ties
     names: tuple[str, ...]  # the sender and the receivers, or the node of an event
     text: str
-    weight: float  # infinite for a marked line
+    weight: float  # relevance to the failure; infinite for a line marked with ▶
     type: str = "event"
 
 
@@ -71,8 +71,8 @@ def build_trace(record: Record) -> list[Line]:
 def failed_operation_trace(record: Record) -> list[Line]:
     """Returns a trace of all messages that were sent during one failed operation.
 
-    Prefers a kind of operation that never succeeded. Picks the first operation whose trace fits
-    into MAX_LINES, or else the one with the fewest messages.
+    Operations of a kind (:f) that never succeeded are preferred. Among the candidates, this picks
+    the first whose trace fits into MAX_LINES, or else the one with the fewest messages.
     """
     exempt_kinds = workload_of(record.options).may_all_fail
     events = [op for op in client_events(record.history) if op.f not in exempt_kinds]
@@ -160,7 +160,11 @@ class _MessageLines:
         return text + STALE_READ_NOTE if message.id in self._selection.stale_reads else text
 
     def _delivery_note(self, message: Envelope) -> str:
-        """Notes a lost message, or an arrival time that the order of the lines does not imply."""
+        """Returns a note on how a message was delivered, or "" if there is nothing unusual.
+
+        The note says that the message was lost, or gives its arrival time if the order of the
+        trace's lines would suggest an earlier one.
+        """
         link = message.src, message.dest
         previous_arrival = self._last_arrival[link]
         self._last_arrival[link] = max([previous_arrival, *message.received_at])
@@ -188,7 +192,10 @@ class _MessageLines:
         )
 
     def _was_busy(self, name: str, since: Envelope, time: int, until: Envelope) -> bool:
-        """Whether `name` handled a message newer than `since` before handling `until` at `time`."""
+        """Whether `name` sent or received another message between `since` and `until`.
+
+        `time` is when `name` sent or received `until`. Only messages sent after `since` count.
+        """
         events = self._activity[name]
         first = bisect_left(events, (since.sent_at, since.id))
         last = bisect_left(events, (time, until.id))
@@ -196,7 +203,7 @@ class _MessageLines:
 
 
 def repeats_note(exchange: Exchange) -> str:
-    """Describes the repetitions that were folded into an exchange, or returns ""."""
+    """Returns a note such as "(and 3 more until 1.250)" for a repeated exchange, or ""."""
     if not exchange.repeats:
         return ""
     count = f"{len(exchange.repeats)} {'more' if exchange.are_repeats_identical else 'similar'}"
@@ -218,7 +225,8 @@ def format_message(message: Envelope, width: int, values: Set[str] = frozenset()
     fields = {key: body[key] for key in body if key not in ("type", "msg_id", "in_reply_to")}
 
     def join(texts: dict[str, str]) -> str:
-        # The field's name is redundant in `echo echo="hi"`, and in errors.
+        # Omit a field's name if the type already implies it, to print `echo "hi"` rather than `echo
+        # echo="hi"`. Also omit the field names of errors.
         parts = (
             text if name.startswith((key, "error")) else f"{key}={text}"
             for key, text in texts.items()
@@ -242,7 +250,7 @@ def _compact_json(value: Any) -> str:
 def _elided_json(value: Any, values: Set[str]) -> str:
     """Like `_compact_json`, but replaces list items that contain none of `values` with "…"."""
     if isinstance(value, dict):
-        # If the object is indexed by the workload's keys, as in kafka, drop the irrelevant ones.
+        # If some of the object's keys are among `values`, as in a kafka poll, show only those.
         keys = [key for key in value if key in values] or value
         entries = (f"{_compact_json(key)}:{_elided_json(value[key], values)}" for key in keys)
         return f"{{{','.join(entries)}}}"
@@ -258,7 +266,7 @@ def _elided_json(value: Any, values: Set[str]) -> str:
 
 
 def _event(time: int, node: str, text: str) -> Line:
-    """Returns a line that sorts before the messages sent at the same time."""
+    """Returns the line for an event. It sorts before messages that were sent at the same time."""
     return Line(time, -1, (node,), f"--- {text}", weight=1)
 
 
@@ -280,7 +288,10 @@ def _duplicated_writes(record: Record) -> Iterator[Line]:
 
 
 def _fault_ends(record: Record) -> Iterator[Line]:
-    """Yields a line when a kind of fault stops after it has dropped its last message."""
+    """Yields a line such as "partition ends" for each kind of fault that dropped messages.
+
+    The line is placed where the fault first stops after the last message that it dropped.
+    """
     last_drop = {message.lost: message.sent_at for message in record.messages}  # by fault
     for op in record.history:
         fault = op.f.removeprefix("stop-")
@@ -290,9 +301,10 @@ def _fault_ends(record: Record) -> Iterator[Line]:
 
 
 def _missing_value(record: Record) -> Iterator[Line]:
-    """Yields a line if a read misses a written value that no message carried to its node.
+    """Yields a line that points out that a written value never reached the node that was read.
 
-    The write and the read are the first and the last operation of the witness.
+    This applies if the first operation that proves the failure is a write, the last is a read on
+    another node that lacks the value, and no message carried the value to that node in between.
     """
     operations, nodes = witness.operations(record), witness.nodes(record)
     if len(operations) < 2 or nodes[0] == nodes[-1] or not record.is_whole:

@@ -1,4 +1,8 @@
-"""The witness of a failed run: its first anomaly, and the operations and messages that prove it."""
+"""Finds the witness of a failed run: the operations and messages that prove the failure.
+
+A run can fail for several reasons. The witness is the evidence for the one that `first_reason`
+selects.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +15,10 @@ from workbench.model.record import Record
 
 
 def first_reason(record: Record) -> Finding | None:
-    """Returns what stopped the run, or else the checker's first reason.
+    """Returns the finding that best explains why the run failed, if there is one.
 
-    Reasons that cite operations take precedence over those that do not.
+    This is the finding that stopped the run early or, failing that, the checker's first finding of
+    severity "reason". Findings that cite operations take precedence over those that do not.
     """
     reasons = [
         finding for finding in record.metadata.checker_findings if finding.severity == "reason"
@@ -23,13 +28,13 @@ def first_reason(record: Record) -> Finding | None:
 
 
 def indices(record: Record) -> Sequence[int]:
-    """Returns the indices of the history events that the first reason cites."""
+    """Returns the indices of the history events that `first_reason` cites."""
     reason = first_reason(record)
     return reason.events if reason else ()
 
 
 def operations(record: Record) -> list[Operation]:
-    """Returns the completed operations that the first reason cites, in order of invocation."""
+    """Returns the completed operations that `first_reason` cites, in order of invocation."""
     cited = filter(None, map(record.operations.get, indices(record)))
     return sorted(cited, key=lambda operation: operation.invocation.index)
 
@@ -40,7 +45,11 @@ def nodes(record: Record) -> list[str]:
 
 
 def message_ids(record: Record) -> set[int]:
-    """Returns the messages that the first reason cites, directly or through its operations."""
+    """Returns the ids of the messages that prove the failure.
+
+    These are the messages that `first_reason` cites, and the requests and replies of the operations
+    that it cites.
+    """
     reason = first_reason(record)
     ids = set(reason.messages if reason else ())
     for operation in operations(record):
@@ -57,7 +66,8 @@ def message_ids(record: Record) -> set[int]:
 def end(record: Record) -> float:
     """Returns the time in ns by which the failure is evident, or infinity if that is unknown.
 
-    It is unknown if the reason cites a single operation, whose effect may be missing until the end.
+    If the finding cites only one operation, such as a write that was never seen, the rest of the
+    run is part of the evidence, so the result is infinity.
     """
     reason = first_reason(record)
     if reason and reason.messages and reason.time is not None:

@@ -41,8 +41,8 @@ class NetworkClient:
         self.node_id, self.timeout = node_id, timeout
         self.state: dict[str, Any] = {}  # for the workload's own use
         self.request: Body = {}  # the latest request
-        self.request_id = 0  # its id in the journal
-        self.reply: Body | None = None  # its reply, once that has arrived
+        self.request_id = 0  # the latest request's id in the journal
+        self.reply: Body | None = None  # the reply to the latest request, once it has arrived
         self._network, self._on_timeout = network, on_timeout
         self._pending_reply: asyncio.Future[Body | None] | None = None
 
@@ -81,7 +81,7 @@ class NetworkClient:
     def _receive(self, message: Message) -> None:
         """Accepts the reply to the request in flight, and ignores all other messages."""
         msg_id = message["body"].get("in_reply_to")
-        # 1.0 and true equal 1 in Python, but they are not message ids.
+        # Check the type as well, because in Python 1.0 and True would match the message id 1.
         is_reply = type(msg_id) is int and msg_id == self.request.get("msg_id")
         if is_reply and self._pending_reply and not self._pending_reply.done():
             self._pending_reply.set_result(message["body"])
@@ -131,7 +131,8 @@ def outcome_of(error: Exception, is_read: bool, catches_errors: bool) -> Outcome
             problem, name, is_definite = None, "unknown", False
             if type(code) is int:
                 name, is_definite = ERRORS.get(code, (name, is_definite))
-            else:  # Maelstrom accepts any code, or none
+            # Maelstrom tolerates a missing or non-integer code, so this only causes a warning.
+            else:
                 problem = Malformed("error-code")
             if not catches_errors:
                 return Outcome("info", _exception_text(code, name, is_definite, reply), problem)

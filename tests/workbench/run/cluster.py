@@ -90,8 +90,8 @@ class Cluster:
         node = self.nodes[node_id]
         self.starting.add(node_id)
         node.start()
-        # Reconnecting discards the node's queue. `kill` cannot do that, because a simulated node
-        # keeps handling messages until the kill takes effect.
+        # Reconnecting discards the messages that were queued for the node. This happens here and
+        # not in `kill`, because a simulated node keeps handling messages until it actually dies.
         self.network.connect(node_id, node.receive)
         client = InitClient(node_id, self.network, INIT_TIMEOUT_SECONDS, self._on_timeout)
         try:
@@ -108,7 +108,7 @@ class Cluster:
         self._observer.on_kill(node_id)
 
     def pause(self, node_id: str) -> bool:
-        """Pauses a node and returns True, unless it is still starting."""
+        """Pauses a node and returns True. Does nothing and returns False if it is still starting."""
         if node_id in self.starting:
             return False
         self._validator.ever_paused.add(node_id)
@@ -147,8 +147,8 @@ class Cluster:
 
 def _environment(data_dir: Path | None) -> dict[str, str]:
     """Returns a node's environment variables, and creates its data directory if it has one."""
-    # The launcher's fixed hash seed is meant for simulations only, and all nodes would share an
-    # inherited data directory.
+    # Nodes must not inherit these variables. The launcher sets PYTHONHASHSEED only to make
+    # simulations deterministic, and an inherited data directory would be shared by all nodes.
     excluded = ("PYTHONHASHSEED", DATA_DIR_VARIABLE)
     env = {name: value for name, value in os.environ.items() if name not in excluded}
     if data_dir:

@@ -6,9 +6,10 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-# Each line on stdin is a process group id. Its first occurrence registers the group, and its second
-# unregisters it. Stdin reaches EOF once every process has closed the pipe. A child still holds the
-# pipe between fork and exec, so the script cannot miss one that has not registered yet.
+# The program of the guard process. Each line on its stdin is a process group id: the first
+# occurrence registers the group, and the second unregisters it. At EOF, it kills all registered
+# groups. EOF comes only once every process has closed the pipe, and a new child keeps the pipe open
+# until its exec, so the guard cannot exit before that child has registered.
 GUARD_SCRIPT = """
 import os, sys
 groups = set()
@@ -55,7 +56,7 @@ class Guard:
 
     def unregister(self, group: int) -> None:
         """Unregisters a process group that has exited, because its id may be reused."""
-        with suppress(OSError):  # someone has killed the guard
+        with suppress(OSError):  # the write fails if the guard has been killed
             self._pipe.write(b"%d\n" % group)
 
     def detach(self) -> None:

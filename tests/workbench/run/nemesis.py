@@ -19,10 +19,12 @@ from workbench.run.cluster import Cluster
 from workbench.run.network import Grudge
 
 PARTITION_KINDS = (*JEPSEN_KINDS, "one-way", "one-link")
-MAX_PERFECT_RING_NODES = 5  # Jepsen builds a stochastic ring for a larger cluster
+# Above this cluster size, the majorities-ring partition is built randomly, as in Jepsen.
+MAX_PERFECT_RING_NODES = 5
 HEALED = Keyword("network-healed")
 CORRUPTIONS = ("flip-bit", "truncate", "delete")
-MAX_RECOVERY_SECONDS = 5.0  # a corruption is skipped unless every node serves within this time
+# A corruption is skipped unless every node completes a client operation within this time.
+MAX_RECOVERY_SECONDS = 5.0
 CATCH_UP_SECONDS = 1.0  # additional wait before a corruption, for replication to catch up
 POLL_SECONDS = 0.05
 
@@ -49,8 +51,9 @@ class Nemesis:
     async def cycle_fault(self, name: str, deadline: float) -> None:
         """Alternately starts and heals a fault until `deadline`, and leaves it healed.
 
-        Steps are 0 to 2 times --nemesis-interval apart. As in Jepsen, the first step is immediate
-        (jepsen.generator/stagger), and the last fault lasts until the clients have stopped.
+        The delay before each start or heal is random, between 0 and twice --nemesis-interval. As in
+        Jepsen, the first fault starts immediately (jepsen.generator/stagger), and a fault that is
+        active at the deadline lasts until the clients have stopped.
         """
         while await self._wait_to_start(name, deadline):
             self._in_progress.add(name)
@@ -166,7 +169,7 @@ async def pause(nemesis: Nemesis) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def clock(nemesis: Nemesis) -> AsyncIterator[None]:
-    """Makes every clock run fast or slow, usually by the full --max-clock-rate."""
+    """Makes each node's clock run fast or slow, usually by the largest factor allowed."""
     cluster, rng, limit = nemesis.cluster, nemesis.random, nemesis.options.max_clock_rate
     rates = {
         node_id: round(limit ** rng.choice([-1, 1, rng.uniform(-1, 1)]), 3)
@@ -230,7 +233,8 @@ SIMULATION_FAULTS = ("clock",)  # these require --simulate
 def target_size(target: str, count: int) -> int:
     """Returns how many of `count` nodes a kill target selects (jepsen.nemesis.combined/db-nodes).
 
-    Jepsen's `minority` is one less than a majority, which is exactly half if `count` is even.
+    As in Jepsen, "minority" means one node fewer than a majority. If `count` is even, that is
+    exactly half of the nodes.
     """
     return {"one": 1, "minority": count // 2, "majority": count // 2 + 1, "all": count}[target]
 
@@ -263,7 +267,7 @@ def grudge(kind: str, node_ids: Sequence[str], rng: random.Random) -> Grudge:
     - `majority` separates a majority from the rest.
     - `minority-third` separates fewer than a third of the nodes from the rest.
     - `majorities-ring` lets each node hear from a majority. With up to five nodes, no two nodes
-      hear from the same one.
+      hear from the same majority.
     - `one-way` drops either all messages to one node or all messages from it.
     - `one-link` cuts the link between two nodes.
     """

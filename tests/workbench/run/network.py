@@ -8,8 +8,8 @@ Nodes and services are both *servers*.
   it if a partition cuts its link *at that moment*. Otherwise it waits until the message is due,
   delivers it, and moves on to the next. This is head-of-line blocking: messages that are queued in
   the meantime have to wait, even client requests that are due earlier.
-- Services are not affected by faults. They cannot detect a duplicated request, so a duplicate
-  could make a correct node fail.
+- Services are not affected by faults. In particular, requests to them are never duplicated: a
+  service would apply such a request twice, which could make a correct node fail.
 
 Two flags depart from these rules. --independent-delivery removes head-of-line blocking, which
 reorders more messages. --uneven scales the latency of each link by a fixed random factor.
@@ -73,11 +73,13 @@ class Network:
         self.grudges: dict[str, Grudge] = {}
         self.probabilities: dict[str, float] = {}
         self.clients: dict[str, Receive] = {}
-        self.closed_clients: dict[str, str] = {}  # the reason, by client id; see `close_client`
+        # Maps each closed client's id to the reason that was passed to `close_client`.
+        self.closed_clients: dict[str, str] = {}
         self.servers: dict[str, Inbox] = {}
         self._options, self._on_event = options, on_event
         self._ids, self._tie_breakers = count(), count()
-        self._last_random: dict[str, tuple[int, int]] = {}  # by link: (millisecond, sequence)
+        # For each link, the millisecond and the sequence number of the latest `_random` call.
+        self._last_random: dict[str, tuple[int, int]] = {}
 
     def add_client(self, receive: Receive) -> str:
         """Adds a client, and returns its id."""
@@ -133,7 +135,8 @@ class Network:
     def _random(self, message: Message) -> float:
         """Returns a number from 0 to 1 that depends only on the message's link and the time.
 
-        This helps shrinking: removing an operation does not change the fate of other messages.
+        A shared random generator would make shrinking harder: removing one operation would change
+        the latency and the loss of all later messages.
         """
         link, millisecond = f"{message['src']} {message['dest']}", int(now() * 1000)
         last_millisecond, sequence = self._last_random.get(link, (0, 0))

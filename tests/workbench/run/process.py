@@ -25,7 +25,7 @@ from workbench.run.validation import excerpt
 from workbench.store.node_log import NodeLog
 
 STDIN_STALL_SECONDS = 0.5  # a node that leaves input unread for this long counts as stalled
-MAX_STDERR_LINES = 10  # quoted when a node exits
+MAX_STDERR_LINES = 10  # how many lines of stderr to quote when a node exits
 READ_BYTES = 1 << 16
 MAX_LINE_BYTES = 200_000_000  # keeps an endless line from exhausting memory
 # Encodes JSON as Maelstrom does, without spaces or needless \u escapes: a node written in C or
@@ -47,7 +47,8 @@ class LineReader:
     ) -> None:
         self._pipe, self.on_line, self._on_end = pipe, on_line, on_end
         self.partial_line = bytearray()
-        self._lines = deque[bytes]()  # a line stays queued if `on_line` raises
+        # Lines waiting for `on_line`. If it raises, they stay here so that `close` can handle them.
+        self._lines = deque[bytes]()
         asyncio.get_running_loop().add_reader(pipe, self._read)
 
     def _read(self) -> bytes:
@@ -71,7 +72,8 @@ class LineReader:
         asyncio.get_running_loop().remove_reader(self._pipe)
         os.set_blocking(self._pipe.fileno(), False)
         self._on_end = lambda: None
-        with suppress(BlockingIOError):  # another process still holds the pipe open
+        # BlockingIOError means that the pipe is empty, but another process still holds it open.
+        with suppress(BlockingIOError):
             while self._read():
                 pass
         self._pipe.close()
@@ -112,7 +114,8 @@ class PipeWriter:
     def sample_progress(self) -> None:
         """Checks whether the other end has read anything since the previous call."""
         size = bytearray(4)
-        with suppress(OSError):  # not every system supports this on the write end
+        # Some systems do not support FIONREAD on the write end of a pipe. `size` then stays 0.
+        with suppress(OSError):
             fcntl.ioctl(self._pipe, termios.FIONREAD, size)
         unread = int.from_bytes(size, sys.byteorder) + len(self._buffer)
         bytes_read = self._bytes_sent - unread
@@ -194,7 +197,7 @@ class Process:
         return Pipes.of(self._stdin.stalled_since(), partial_line, self._has_closed_stdout)
 
     def poll(self) -> None:
-        """Samples the node's progress on stdin. Raises Aborted if the node has exited."""
+        """Notes whether the node is reading its stdin. Raises Aborted if the node has exited."""
         if self._process:
             self._stdin.sample_progress()
             if (status := self._process.poll()) is not None:
@@ -252,13 +255,17 @@ class Process:
             raise Aborted("line-too-long", self.node_id, limit=MAX_LINE_BYTES)
         self._has_closed_stdout = True
         if self._process:
-            with suppress(subprocess.TimeoutExpired):  # EOF usually means that it is exiting
+            # EOF usually means that the node is exiting, so wait briefly for its exit status.
+            with suppress(subprocess.TimeoutExpired):
                 self._process.wait(0.1)
             self.poll()
 
 
 def _start_failure(program: str, error: OSError) -> Aborted:
-    """Returns the error for a program that cannot be executed, with its first line as "output"."""
+    """Returns the error for a program that cannot be executed.
+
+    The error includes the program's first line, so that the diagnostic can detect a bad #! line.
+    """
     first_line = b""
     with suppress(OSError), open(program, "rb") as file:
         first_line = file.readline(MAX_EXCERPT_CHARS)

@@ -35,7 +35,8 @@ REAL_START_THREAD = threading.Thread.start
 class Patches:
     """A reusable context manager that replaces attributes within its block.
 
-    If the block assigns to a patched attribute, the next block sees the assigned value.
+    If code inside the block assigns to a patched attribute, that value is restored the next time
+    the context is entered.
     """
 
     def __init__(self, *patches: Patch) -> None:
@@ -105,8 +106,8 @@ class Program:
 def _compile(source: bytes, path: str) -> tuple[CodeType, frozenset[str]]:
     """Compiles a program so that its constants can be overridden. Also returns their names.
 
-    Each top-level assignment is followed by a statement that applies its override, if any.
-    Constants that are derived from it therefore see the new value.
+    After each top-level assignment, this inserts a statement that applies the name's override, if
+    there is one. Constants that are computed from an overridden one therefore use the new value.
     """
     program = ast.parse(source, path)
     names: list[str] = []
@@ -195,6 +196,6 @@ SIMULATION_PATCHES: tuple[Patch, ...] = (
     (random.SystemRandom, "getrandbits", random.getrandbits),
     (random.SystemRandom, "randbytes", random.randbytes),
     (os, "urandom", random.randbytes),  # for uuid4
-    (os, "_exit", sys.exit),  # must stop the node, not the workbench
+    (os, "_exit", sys.exit),  # so that os._exit stops only the node, not the workbench
     (sys, "stdin", io.StringIO()),
 )

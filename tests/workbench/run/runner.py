@@ -198,8 +198,8 @@ class Runner:
         if steps:
             await self._run_schedule([step for step in steps if step.time >= options.time_limit])
         elif faults and options.rate:
-            # Run one more round after healing. In Maelstrom, a node that lost data in the last
-            # kill can pass because no client contacts it again.
+            # After healing, give every worker one more operation. Otherwise, as in Maelstrom, a
+            # node that lost data in the last kill could pass because no client contacts it again.
             self._start_operations(len(self._workers))
             await self._wait_until_idle()
 
@@ -251,7 +251,7 @@ class Runner:
                 self._tasks.start(self._perform_step(operation))
 
     async def _run_schedule(self, steps: Sequence[ScheduledOp]) -> None:
-        """Performs the operations of --operations. Each worker performs its own in order."""
+        """Performs the operations given by --operations. Each worker runs its share in order."""
 
         async def run_worker(worker: Worker) -> None:
             for step in steps:
@@ -283,7 +283,7 @@ class Runner:
     # Operations
 
     async def _perform_step(self, operation: Invocation) -> None:
-        """Performs an operation, and records it as a step that --operations can replay."""
+        """Performs an operation, and adds it to `record.steps` so that it can be replayed."""
         worker, f, value, _ = operation
         self._record.steps.append(ScheduledOp(now() - self._start_time, worker.thread, f, value))
         await self._perform(*operation)
@@ -344,7 +344,9 @@ class Runner:
         thread = process if isinstance(process, str) else process % len(self._workers)
         client_id = self._clients[thread].client_id if isinstance(thread, int) else ""
         self._record.metadata.clients.append(client_id)
-        self._record.history.append(op)  # last, so that a concurrent reader finds its client
+        # Append the event after its client id, so that a concurrent reader never sees an event
+        # without one.
+        self._record.history.append(op)
         self._observer.on_op(thread, op)
         return op
 
@@ -354,7 +356,7 @@ class Runner:
 
     def _on_timeout(self, client: NetworkClient) -> None:
         """Records the state of the nodes' pipes, from which `explain` diagnoses the timeout."""
-        # A restarting node has lost its requests in the kill, which needs no diagnosis.
+        # If the node is restarting, the kill already explains the timeout, so it is not recorded.
         is_lost = client.node_id in self._cluster.starting and client.request["type"] != "init"
         timeouts = self._record.metadata.unanswered
         if not is_lost and len(timeouts) < MAX_RECORDED_TIMEOUTS:

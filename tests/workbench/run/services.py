@@ -9,8 +9,8 @@ Keys and values are arbitrary JSON, and are compared by type and value: 1, "1" a
 different keys. A missing field counts as null, and unknown fields are ignored. Error 20 means that
 the key does not exist, and error 22 that a cas found a different value.
 
-The services behave like Maelstrom's, even where its documentation promises more; see `SeqKV` and
-`LwwKV`.
+The services match Maelstrom's implementation, even where that gives weaker guarantees than its
+documentation promises; see `SeqKV` and `LwwKV`.
 """
 
 import itertools
@@ -24,7 +24,8 @@ from workbench.model.edn import identity
 from workbench.model.protocol import SERVICE_TYPES, Body, Message
 from workbench.run.network import Network
 
-Entries = Mapping[Hashable, Any]  # values by the `identity` of their keys
+# A store's contents. Each key has been made hashable by `edn.identity`.
+Entries = Mapping[Hashable, Any]
 SEQ_KV_STATES = 32
 LWW_KV_REPLICAS = 2  # as in Maelstrom's code, although its doc/services.md says 5
 
@@ -74,13 +75,15 @@ class LinKV:
 class SeqKV:
     """A store that may serve requests from an old state.
 
-    States are numbered, and the store remembers the latest one that each sender has seen. A request
-    is evaluated on a random state between that one and the newest. If it changes nothing there,
-    that result is final: a cas may fail on a stale value, and a write has no effect if the old
-    state already holds its value. Otherwise the request is evaluated again on the newest state.
+    Each change creates a new, numbered state, and the store remembers the latest state that each
+    sender has seen. A request is evaluated on a random state between that one and the newest. If
+    the request would not modify the chosen state, its result is returned as is: a cas may fail on a
+    stale value, and a write has no effect if the old state already holds its value. Otherwise the
+    request is evaluated again, on the newest state.
 
     Maelstrom keeps only 32 states, and indexes them modulo 32. So the store is not quite
-    sequentially consistent: a sender that lags further behind may see a new value, then an old one.
+    sequentially consistent: a sender that is more than 32 states behind may see a new value and
+    then an older one.
 
     With `reads_oldest`, a read sees the oldest state that its sender is allowed to see. The runner
     sets it for the final reads, so that a node that trusts stale values fails reliably.
@@ -111,9 +114,10 @@ class SeqKV:
 class LwwKV:
     """A store with two replicas. Each request goes to a random one.
 
-    Maelstrom's store is meant to be eventually consistent, but it discards the result of each
-    merge. So the replicas never converge, and half of all reads miss a key that was written once.
-    A cas ignores `create_if_not_exists`.
+    Maelstrom's lww-kv is meant to be eventually consistent, but it discards the result whenever it
+    merges replicas. This class reproduces that behavior: the replicas never converge, so half of
+    all reads miss a key that was written once. As in Maelstrom, a cas ignores
+    `create_if_not_exists`.
     """
 
     def __init__(self, rng: random.Random) -> None:

@@ -31,10 +31,14 @@ from workbench.run.virtual_node import NEVER, Exited, Killed, VirtualNode
 from workbench.store.node_log import NodeLog
 
 MAX_CLOCK_OFFSET_SECONDS = 1000.0  # between the clocks of any two nodes at startup
-MAX_KILL_DELAY_STEPS = 16  # a kill takes effect within this many steps,
-MAX_KILL_DELAY_SECONDS = 0.2  # or within this time if the node is idle
+# A kill takes effect after a random number of the node's steps (SQL statements, lines of output and
+# ends of turns) or after a random delay, whichever comes first. These are the upper bounds.
+MAX_KILL_DELAY_STEPS = 16
+MAX_KILL_DELAY_SECONDS = 0.2
 MAX_EVENTS_PER_SECOND = 20_000  # messages and timers per node; more indicate a livelock
-MAX_TURN_SECONDS = 5.0  # real time; exceeds MAX_HANDLER_SECONDS, which has a more specific error
+# The real time that one call into a node's program may take. It is longer than MAX_HANDLER_SECONDS,
+# so that a stuck blocking handler is reported with that limit's more specific error.
+MAX_TURN_SECONDS = 5.0
 # The originals of functions that are patched while a node runs.
 REAL_CONNECT, REAL_BREAKPOINT_HOOK = sqlite3.connect, sys.breakpointhook
 
@@ -66,7 +70,8 @@ class NodeClock:
 class SimulatedNode:
     """The simulated counterpart of `Process`. It owns a node's clock and disk, and runs its turns.
 
-    Messages that arrive at the same time, or during a pause, are handled in a single turn.
+    A *turn* is one call into the node to handle messages or run timers. Messages that arrive at the
+    same time, or during a pause, are handled in a single turn.
 
     A kill can interrupt a turn. Each SQL statement, each line of output and the end of each turn
     counts as a *step*, and the node dies just before a random one of its next steps. Only committed
@@ -90,16 +95,16 @@ class SimulatedNode:
         self._on_stdout, self._on_stderr = on_stdout, on_stderr
         self._random = seeded_rng(options.seed, f"machine {node_id}")
         self._clock = NodeClock(self._random.uniform(0, MAX_CLOCK_OFFSET_SECONDS))
-        self._node: VirtualNode | None = None  # the current incarnation; None while down
+        self._node: VirtualNode | None = None  # None while the node is down; replaced on restart
         self._databases: list[Database] = []
-        self._inbox: list[Message] = []  # for the next turn
-        self._outbox: list[bytes] = []  # from the current turn
+        self._inbox: list[Message] = []  # messages to handle in the next turn
+        self._outbox: list[bytes] = []  # lines written during the current turn
         self._is_paused = False
-        self._steps_left = NEVER  # until a pending kill takes effect
+        self._steps_left = NEVER  # how many more steps the node survives, if it is being killed
         self._died = asyncio.Event()
         self._second = self._events = 0  # the current second of virtual time, and its event count
         self._timer: asyncio.Handle | None = None  # the scheduled `_run_timers` call
-        self._timer_due = NEVER  # its time on the node's clock
+        self._timer_due = NEVER  # when that call is due, on the node's clock
 
     def start(self) -> None:
         """Runs the program up to node.main(), which returns immediately in a simulation.
@@ -146,7 +151,9 @@ class SimulatedNode:
         """Queues a message for the node's next turn. Returns False if the node is down."""
         if self._node:
             self._count_event("message-flood")
-            if not message["src"].startswith("n"):  # clients and services keep a reference to it
+            # Copy a message from a client or a service, because its sender still uses the object
+            # and the node may mutate it.
+            if not message["src"].startswith("n"):
                 message = json.loads(node_module.encode(message))
             if not self._inbox:
                 asyncio.get_running_loop().call_soon(self._handle_inbox)
@@ -156,7 +163,7 @@ class SimulatedNode:
     # Faults
 
     async def kill(self) -> None:
-        """Kills the node at one of its next steps, or after a delay, and waits until it is dead."""
+        """Kills the node at a random point in the near future, and waits until it is dead."""
         if self._node:
             self._steps_left = self._random.randrange(MAX_KILL_DELAY_STEPS)
             delay = self._random.uniform(0, MAX_KILL_DELAY_SECONDS)
@@ -180,7 +187,7 @@ class SimulatedNode:
         self._is_paused = True
 
     def resume(self) -> None:
-        """Resumes the node. Either its queued messages or its overdue timers may go first."""
+        """Resumes the node. It handles its queued messages and overdue timers in random order."""
         self._is_paused = False
         for turn in self._random.sample([self._handle_inbox, self._run_timers], 2):
             asyncio.get_running_loop().call_soon(turn)
@@ -190,7 +197,7 @@ class SimulatedNode:
         self._schedule_timer()
 
     def _survives_step(self) -> bool:
-        """Counts a step. Returns False if a pending kill takes effect before it."""
+        """Counts down to a pending kill. Returns False if the node dies before its next action."""
         self._steps_left -= 1
         return self._steps_left >= 0
 
@@ -222,14 +229,18 @@ class SimulatedNode:
         self._timer_due = NEVER
         if not self._node or self._is_paused:
             return
-        if self._node.due > self._clock.read():  # after `resume`, or due to a rounding error
+        # No timer may be due yet if `resume` made this call, or because of a rounding error.
+        if self._node.due > self._clock.read():
             self._schedule_timer()
         else:
             self._count_event("timer-flood")
             self._take_turn(self._node.run)
 
     def _count_event(self, case: str) -> None:
-        """Aborts the run with this `case` if the node exceeds MAX_EVENTS_PER_SECOND."""
+        """Counts a message or a timer, and aborts the run above MAX_EVENTS_PER_SECOND.
+
+        `case` is "message-flood" or "timer-flood", and selects the wording of the diagnostic.
+        """
         second = int(now())
         if second != self._second:
             self._second, self._events = second, 0
@@ -322,7 +333,8 @@ class LineWriter(io.TextIOBase):
 class Database(sqlite3.Connection):
     """A connection that calls `step()` before each statement, so that a kill can interrupt it.
 
-    It never syncs: a kill loses the process's memory, but not the operating system's page cache.
+    It disables fsync for speed. That does not change what survives a kill, which loses the
+    process's memory but not the operating system's page cache.
     """
 
     step: Callable[[], None]

@@ -25,7 +25,8 @@ class Validator:
     """
 
     def __init__(self, network: Network, record: Record) -> None:
-        self.ever_paused: set[str] = set()  # these nodes may reply late
+        # Nodes that have been paused. A late reply from one of them is not a violation.
+        self.ever_paused: set[str] = set()
         self._network, self._record = network, record
 
     def parse(self, node_id: str, line: bytes) -> Message | None:
@@ -34,7 +35,9 @@ class Validator:
         Raises ProtocolViolation if the line is not a valid message.
         """
         message, rest = _parse_json(node_id, line)
-        if rest:  # Maelstrom ignores it (maelstrom.process/parse-msg)
+        # Text after the message is only a warning, because Maelstrom ignores it
+        # (maelstrom.process/parse-msg).
+        if rest:
             self._report("trailing-output", node_id, output=excerpt(rest.encode()))
         if problem := self._message_problem(message, line):
             raise ProtocolViolation("malformed-message", node_id, **problem, output=excerpt(line))
@@ -78,7 +81,8 @@ class Validator:
         # The number of brackets is a cheap upper bound on the depth.
         if line.count(b"[") + line.count(b"{") > MAX_DEPTH and _depth(message) > MAX_DEPTH:
             return {"case": "too-deep", "limit": MAX_DEPTH}
-        # A request to an unknown node is reported separately: it may only need a larger cluster.
+        # Only a reply to an unknown recipient is malformed. A request to an unknown node gets its
+        # own diagnostic in `parse`, because the program may just expect a larger cluster.
         dest = message["dest"]
         is_known = self._is_connected(dest) or dest in self._network.closed_clients
         if not is_known and "in_reply_to" in message["body"]:
@@ -153,7 +157,8 @@ def _parse_json(node_id: str, line: bytes) -> tuple[Any, str]:
     problem: dict[str, Any]
     try:
         text = line.decode().lstrip()
-        if text.startswith(("{", "[")):  # a log line may start with a number, which is valid JSON
+        # Require a bracket, or a log line that starts with a number would parse as JSON.
+        if text.startswith(("{", "[")):
             value, end = _DECODER.raw_decode(text)
             return value, text[end:].strip()
         problem = {"case": "not-a-message"}

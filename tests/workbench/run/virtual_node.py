@@ -25,11 +25,11 @@ from workbench.model.protocol import Aborted, Message
 NEVER = math.inf
 MAX_HANDLER_SECONDS = 3.0  # real time within which a blocking handler must yield or return
 
-_handler_threads: dict[int, HandlerThread] = {}  # those of all nodes, by thread id
+_handler_threads: dict[int, HandlerThread] = {}  # the handler threads of all nodes, by thread id
 
 
 class Killed(BaseException):
-    """The node was killed during a turn. Its `except Exception` clauses must not catch this."""
+    """Unwinds a killed node's code. As a BaseException, it bypasses `except Exception`."""
 
 
 class Exited(BaseException):
@@ -39,8 +39,9 @@ class Exited(BaseException):
 class VirtualNode(Node):
     """A node with an injected clock, random generator, `write(line)` and `log(line)`.
 
-    Its owner drives it by calling `read` or `handle` for messages, and `run` once the clock reaches
-    `due`. Each of these takes one turn, and raises Exited if the node exits.
+    The caller drives the node by calling `read` or `handle` for messages, and `run` once the clock
+    reaches `due`. Each such call is one turn of the node's event loop, and raises Exited if the
+    node exits.
     """
 
     def __init__(
@@ -54,7 +55,8 @@ class VirtualNode(Node):
         self.has_called_main = False
         super().__init__()
         self.random = rng
-        self.lock = nullcontext()  # type: ignore[assignment]  # turns never overlap
+        # No lock is needed, because only one thread runs the node's code at a time.
+        self.lock = nullcontext()  # type: ignore[assignment]
 
     def read(self, lines: bytes) -> None:
         """Parses and handles lines of input."""
@@ -108,7 +110,8 @@ class VirtualNode(Node):
         HandlerThread(self, action)
 
     def _exit(self, error: BaseException) -> NoReturn:
-        if isinstance(error, (KeyboardInterrupt, Stop, Exited, Killed)):  # meant for the owner
+        # These exceptions control the simulation and are not errors in the node, so pass them on.
+        if isinstance(error, (KeyboardInterrupt, Stop, Exited, Killed)):
             raise error
         self.log("".join(traceback.format_exception(error)))
         raise Exited(f"{type(error).__name__}: {error}") from error
@@ -131,9 +134,12 @@ class HandlerThread:
     def __init__(self, node: VirtualNode, action: Callable[[], object]) -> None:
         self.node, self._loop = node, running_loop()
         self._replies: list[Message] = []
-        self._resumes = SimpleQueue[bool]()  # to the thread: whether it has been killed
-        self._yields = SimpleQueue[BaseException | None]()  # from the thread: its error, if any
-        _thread.start_new_thread(self._run, (action,))  # threading.Thread is patched to fail
+        # The main thread puts False here to resume the handler, or True to kill it.
+        self._resumes = SimpleQueue[bool]()
+        # The handler's thread puts None here when it yields or returns, or the exception it raised.
+        self._yields = SimpleQueue[BaseException | None]()
+        # Use the low-level API, because a simulation patches threading.Thread.start to raise.
+        _thread.start_new_thread(self._run, (action,))
         self.wake()
 
     def wake(self) -> None:
@@ -158,9 +164,11 @@ class HandlerThread:
             raise error
 
     def _wait_for_yield(self) -> BaseException | None:
-        """Raises Overdue after MAX_HANDLER_SECONDS, even if the watchdog is not running.
+        """Waits until the handler yields or returns, and returns its exception, if any.
 
-        Counts short waits instead of reading a clock, to ignore time spent suspended by Ctrl-Z.
+        Raises Overdue after MAX_HANDLER_SECONDS, even if the watchdog is not running. It counts
+        short waits instead of reading a clock, so that time spent suspended by Ctrl-Z does not
+        count.
         """
         waits = 0
         while waits * ALARM_SECONDS < MAX_HANDLER_SECONDS:
@@ -209,8 +217,9 @@ def sleep(seconds: float) -> None:
 class Lock:
     """Replaces threading.Lock and RLock. A blocking handler yields while it waits for the lock.
 
-    Other handlers cannot yield. If one of them needs the lock, it runs the holder until the lock is
-    released, which cuts short any time.sleep that the holder is in.
+    An ordinary handler cannot yield. If it needs a lock that a blocking handler holds, it runs that
+    blocking handler until the lock is released. Any time.sleep in the blocking handler then returns
+    early.
     """
 
     def __init__(self, create_lock: Callable[[], Any] = threading.Lock) -> None:

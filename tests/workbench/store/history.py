@@ -29,9 +29,11 @@ from workbench.model.history import (
 
 # The entries of an event that have their own field in Op.
 OP_FIELDS = {*map(Keyword, ("process", "type", "f", "value", "time", "index", "error"))}
-KEYED_OPERATIONS = ("read", "write", "cas", "add", "broadcast")  # on registers and sets
-# Fields with which other tools record a whole operation as one entry, or record its value.
-# Ignoring them could produce a wrong verdict, so they are rejected.
+# Operations on registers and sets, whose key a history may give in a separate :key entry.
+KEYED_OPERATIONS = ("read", "write", "cas", "add", "broadcast")
+# Field names from other tools' history formats. The time fields indicate that one entry holds a
+# whole operation, and the value fields are other names for :value. Ignoring such fields could
+# produce a wrong verdict, so events that use them are rejected.
 FOREIGN_TIME_FIELDS = ({"call", "return"}, {"start", "end"}, {"start_time", "end_time"})
 FOREIGN_VALUE_FIELDS = {
     "args",
@@ -49,8 +51,8 @@ EXAMPLE_EVENT = "{:process 0, :type :invoke, :f :read, :value nil}"
 TYPE_NAMES = {Keyword: "a keyword (a string in JSON)", int: "an integer", (int, float): "a number"}
 GZIP_MAGIC = b"\x1f\x8b"
 
-# EDN starts with a map, a sequence or a tag, possibly after comments. A log starts with text, which
-# may be in brackets: `[jepsen worker 1]`.
+# Distinguishes EDN from a log. EDN starts with a map, a sequence or a tag, possibly after comments.
+# A log may start with a bracket too, as in `[jepsen worker 1]`, and must not match.
 EDN_START = re.compile(r"(?:[\s,]|;[^\n]*\n)*(?:[{(]|\[(?![a-z]+ )|#(?=[^\s#]))")
 VECTOR_LINE = re.compile(r"\s*(?:\[.*\]|\(.*\))\s*")
 LOG_LINE = re.compile(
@@ -59,7 +61,9 @@ LOG_LINE = re.compile(
     re.VERBOSE,
 )
 UNDATED_LOG_LINE = re.compile(r"^\s*[A-Z]+\s+jepsen\.util\s+-\s+\d+\s+:", re.MULTILINE)
-MAX_LOG_LINES_PER_EVENT = 20  # a file with sparser events is assumed to merely quote a log
+# A file with more lines per event is not read as a log, unless it is named *.log. It is more likely
+# a document that quotes a few events.
+MAX_LOG_LINES_PER_EVENT = 20
 
 
 # Writing
@@ -88,7 +92,8 @@ class Recording:
 
     path: Path
     text: str
-    line: int | None = None  # 1-based; None if the file has only one history
+    # The history's line number in a file with one history per line; otherwise None.
+    line: int | None = None
 
     @property
     def is_undated_log(self) -> bool:
@@ -97,7 +102,7 @@ class Recording:
 
     @property
     def is_truncated(self) -> bool:
-        """Whether EDN or JSON text ends in the middle of an event, which `ops` then omits."""
+        """Whether this is EDN or JSON that ends in the middle of an event. `ops` skips that event."""
         last = self.text.rstrip().rpartition("\n")[2]
         return bool(EDN_START.match(self.text)) and last.count("{") > last.count("}")
 
@@ -105,7 +110,8 @@ class Recording:
         """Parses the events. Raises HistoryError if the text is not a history."""
         try:
             if EDN_START.match(self.text):
-                # A killed run can leave a truncated history, but only in a file of its own.
+                # A killed run can leave its last event unfinished, so tolerate that, unless this
+                # file holds several histories.
                 return _from_edn(self.text, allow_truncated=self.line is None)
             ops = list(_from_log(self.text))
             is_dense = MAX_LOG_LINES_PER_EVENT * len(ops) > self.text.count("\n")
@@ -123,7 +129,8 @@ class Recording:
 def histories(path: Path) -> list[Recording]:
     """Reads the histories in a file, which may be gzipped, or in a run's folder.
 
-    A file with one vector per line holds several. Raises HistoryError if it cannot be read.
+    If each line of the file is a vector, each line is a separate history. Raises HistoryError if
+    the file cannot be read.
     """
     if path.is_dir():
         for name in ("history.edn", "history.txt", "jepsen.log"):
@@ -149,7 +156,10 @@ def histories(path: Path) -> list[Recording]:
 
 
 def read_history(path: Path) -> list[Op]:
-    """Parses the history in a file or a run's folder. Raises HistoryError unless there is one."""
+    """Parses the history in a file or a run's folder.
+
+    Raises HistoryError unless the file contains exactly one history.
+    """
     recordings = histories(path)
     if len(recordings) > 1:
         raise HistoryError(f"expected one history in {path}, but found {len(recordings):,}")
@@ -159,7 +169,7 @@ def read_history(path: Path) -> list[Op]:
 def _from_edn(text: str, allow_truncated: bool) -> list[Op]:
     """Parses events from maps or sequences of maps. Raises EDNError."""
     ops: list[Op] = []
-    invocations: dict[Any, Op] = {}  # the latest of each process
+    invocations: dict[Any, Op] = {}  # each process's latest invocation
     try:
         for line, form in edn.read_forms(text):
             for entry in form if isinstance(form, list) else [form]:
@@ -218,8 +228,9 @@ def _move_keys_into_values(ops: list[Op]) -> list[Op]:
 def _event(form: Any, index: int, invocations: dict[Any, Op]) -> Op:
     """Converts a map to an event. Raises ValueError if an entry is missing or has the wrong type.
 
-    A completion inherits a missing :f or :value from its process's entry in `invocations`. The
-    exception is the value of an ok transaction, which holds the results of its reads.
+    `invocations` maps each process to its latest invocation, from which a completion inherits a
+    missing :f or :value. An ok transaction never inherits its value, because the invocation lacks
+    the results of the reads.
     """
     if not isinstance(form, dict):
         raise ValueError("not a map")
@@ -320,7 +331,8 @@ def _from_log(text: str) -> Iterator[Op]:
             if forms:
                 forms[1:] = [rest]  # the error column can be arbitrary text
             elif process == ":nemesis" or number == len(lines):
-                continue  # the nemesis logs arbitrary text, and the last line may be truncated
+                # Skip the line: the nemesis logs free text, and the last line may be truncated.
+                continue
             else:
                 raise EDNError(number, f"{problem.problem}: {shorten(match[0])}") from problem
         value, error, *_ = *forms, None, None

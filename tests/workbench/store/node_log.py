@@ -6,8 +6,9 @@ If invalid output on stdout stops the run, that output is logged here too.
      0.241  n1 term 1: follower of n0
      6.125  --- n1: killed
 
-Times are in seconds, on the same clock as the history; simulated runs use six decimals. Lines that
-start with --- are marks written by the workbench.
+Times are in seconds, on the same clock as the history; simulated runs use six decimals. A line that
+starts with --- is called a mark. The workbench writes one when it starts, kills, pauses or resumes
+the node.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class NodeLog:
         self._starts = 0
 
     def started(self) -> None:
-        """Marks that the node has started or restarted."""
+        """Logs that the node has started or restarted."""
         self._starts += 1
         self.mark(f"start {self._starts}")
 
@@ -54,7 +55,10 @@ class NodeLog:
             raise Aborted("write-failed", file=str(self._path), error=error.strerror) from error
 
     def final_output(self) -> list[str]:
-        """Returns the final second of the node's output, back to the latest mark at most."""
+        """Returns the lines that the node logged within one second of the end of its log.
+
+        Lines from before the node's most recent start, kill, pause or resume are left out.
+        """
         last = deque[tuple[float, str]]()
         for time, text in read(self._path):
             while last and (last[0][0] < time - 1 or text.startswith(MARK_PREFIX)):

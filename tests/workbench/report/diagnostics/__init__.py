@@ -25,7 +25,7 @@ from workbench.report.diagnostics.template import Fields, Template
 TEMPLATES: dict[Code, Template] = (
     anomalies.TEMPLATES | raft.TEMPLATES | protocol.TEMPLATES | notes.TEMPLATES
 )
-# For a workload under development, whose codes have no templates yet.
+# The fallback for a code without a template, as may happen while a new workload is being written.
 DEFAULT_TEMPLATE = Template("{code}", "<{ops:and}>")
 
 
@@ -43,7 +43,7 @@ def render(finding: Finding, record: Record, label: bool = True) -> str:
 
 
 def headline(finding: Finding, record: Record) -> str:
-    """Returns the problem of a finding, without its evidence."""
+    """Returns only the name of a finding's problem, such as "Stale read"."""
     return _parts(finding, record)[0]
 
 
@@ -60,7 +60,10 @@ def rendered(value: Any, record: Record) -> Any:
 
 
 def _parts(finding: Finding, record: Record) -> list[str]:
-    """Returns the problem, evidence, hint and quote. Never raises, so the verdict is not lost."""
+    """Returns the text of the finding's problem, evidence, hint and quote.
+
+    Never raises, because a bug in a template must not keep the verdict from being printed.
+    """
     template = TEMPLATES.get(finding.code, DEFAULT_TEMPLATE)
     variant = template.cases.get(finding.details.get("case", ""), template)
     problem, evidence, hint, quote = (

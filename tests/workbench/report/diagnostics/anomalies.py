@@ -18,7 +18,7 @@ KNOSSOS_HINT = (
 )
 ORIGIN = "<written by {by[0].client} {by[0].at}>< and seen by {by[1].client} {by[1].at}>"
 TYPE_CHANGE_HINT = "<The integer {integer} was written, but it came back as a {read_as}.>"
-# Why one transaction of a cycle, a, precedes the next, b.
+# For each kind of dependency edge, the text that explains why transaction {a} precedes {b}.
 EDGES = {
     "process": "{first.client} ran {a} first",
     "realtime": "{a} completed {first.end}, and {b} began {second.start}",
@@ -62,7 +62,7 @@ def edge_lines(fields: Fields) -> list[str]:
         kind = "initial" if name in ("ww", "rw") and named["version"] is None else kind
         template = (
             f"{{a}} precedes {{b}} ({name}): {EDGES[kind]}"
-            "<{unread} (no read observed it, so it follows all observed versions)>"
+            "<{unread} (that version was never read, so it follows all versions that were)>"
         )
         lines.append(
             fields.fill(template, first=fields.ops[number], second=fields.ops[after], **named)
@@ -145,20 +145,20 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "non-linearizable": Template(
         "Non-linearizable {ops[0].f}",
-        hint="<Only {source} could have written this value, but it was reported as failed. If an "
-        "operation may have taken effect, return an indefinite error such as 13, so that it is "
-        "recorded as :info.\n>" + KNOSSOS_HINT,
+        hint="<Only {source} could have written this value, but that operation was reported as "
+        "failed. If an operation may have taken effect, return an indefinite error such as 13, so "
+        "that its outcome is recorded as unknown (:info).\n>" + KNOSSOS_HINT,
         cases={
             "read": case(
-                "{ops[0].client} read {values[0]} from {key} {ops[0].start}, but it held {held}"
+                "{ops[0].client} read {values[0]} from {key} {ops[0].start}, but {key} held {held}"
             ),
             "absent": case(
-                "{ops[0].client} got key-does-not-exist for {key} {ops[0].start}, but it held "
+                "{ops[0].client} got key-does-not-exist for {key} {ops[0].start}, but {key} held "
                 "{held}"
             ),
             "cas": case(
                 "{ops[0].client} changed {key} from {values[0]} to {values[1]} {ops[0].start}, but "
-                "it held {held}"
+                "{key} held {held}"
             ),
             "mismatch": case(
                 "{ops[0].client}'s cas from {values[0]} to {values[1]} {ops[0].start} got "
@@ -176,8 +176,8 @@ TEMPLATES: dict[Code, Template] = {
                 "{values[0]} is missing from {ops[1]} and from all later reads"
             ),
             "read": case(
-                "{ops[0].client} read {values[0]} {ops[0].at}, but it is missing from {ops[1]} and "
-                "from all later reads"
+                "{ops[0].client} read {values[0]} {ops[0].at}, but {values[0]} is missing from "
+                "{ops[1]} and from all later reads"
             ),
         },
     ),
@@ -287,7 +287,9 @@ TEMPLATES: dict[Code, Template] = {
                 "<{is_invalid}Maelstrom treats this as invalid. >Check that reads return the "
                 "values of earlier writes.",
             ),
-            "kafka": case("no two sends or polls are ordered in time or share a message"),
+            "kafka": case(
+                "no send or poll depends on another, by real-time order or through a shared message"
+            ),
         },
     ),
     "dependency-cycle": Template(
@@ -306,8 +308,8 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "aborted-read": _txn(
         "Aborted read (G1a)",
-        "T1 read {values[0]} from {key}, but its writer T2 failed",
-        poll=case("T1 polled message {values[0]} from {key}, but its sender T2 failed"),
+        "T1 read {values[0]} from {key}, but T2, which wrote that value, failed",
+        poll=case("T1 polled message {values[0]} from {key}, but T2, which sent it, failed"),
     ),
     "intermediate-read": _txn(
         "Intermediate read (G1b)",
@@ -315,8 +317,8 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "lost-update": _txn(
         "Lost update",
-        "these transactions all read {values[0]} from {key} and then wrote to it, so none saw "
-        "another's write",
+        "these transactions all read {values[0]} from {key} and then wrote to that key, so none "
+        "of them saw the others' writes",
     ),
     "internal": _txn(
         "Internal inconsistency",
@@ -361,12 +363,13 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "always-nil": Template(
         "Writes are never visible",
-        "no transaction ever read another's write, even after that write had been acknowledged",
+        "no transaction ever read a value written by another transaction, even after the write had "
+        "been acknowledged",
     ),
     "changed-transaction": Template(
         "Reply does not match its request",
         "{ops[0].client} sent {values[0]} {ops[0].start}, but received {values[1]}",
         "A reply must repeat the reads and writes of its request. As in Maelstrom, the verdict is "
-        "based on the replies.",
+        "based on what the replies contain, not on what was requested.",
     ),
 }

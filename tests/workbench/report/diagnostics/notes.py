@@ -8,7 +8,7 @@ from workbench.model.finding import Code
 from workbench.model.protocol import ERRORS
 from workbench.report.diagnostics.template import Fields, Template, case
 
-MAX_OUTCOMES = 3  # listed in a diagnostic
+MAX_OUTCOMES = 3  # the most kinds of failure that one diagnostic lists
 ERROR_NAMES = {str(code): name for code, (name, _) in ERRORS.items()}
 OUTCOMES = {
     "timeout": "timed out after {timeout:g} s",
@@ -86,7 +86,7 @@ TEMPLATES: dict[Code, Template] = {
         "Unsupported request",
         cases={
             "service": case(
-                '{node} sent "{type}" to {receiver}, which does not reply to it',
+                '{node} sent "{type}" to {receiver}, which ignores requests of that type',
                 "{receiver} supports {supported:names}.",
             ),
             "node": case(
@@ -146,7 +146,9 @@ TEMPLATES: dict[Code, Template] = {
         quote="{lines}",
         cases={
             "waiting": case("", "A node must keep reading stdin while it waits for a reply."),
-            "starting": case("", "If it is still starting up, speed that up or run fewer nodes."),
+            "starting": case(
+                "", "If the node is still starting, make it start faster or run fewer nodes."
+            ),
         },
         extra=lambda fields: {
             "lines": "\n".join(fields.fill(STDIN_LINE, **link) for link in fields.details["chain"])

@@ -43,7 +43,7 @@ TEMPLATES: dict[Code, Template] = {
                 "Leader Completeness violated (Raft §5.4)",
                 "committed {entry:entry} is missing from the log of {node}, the leader of term "
                 "{term}",
-                "{nodes[1]} had reported it to {nodes[2]} as committed, but {node} has "
+                "{nodes[1]} had told {nodes[2]} that the entry was committed, but {node} has "
                 "{other_entry:entry} instead. Keep acknowledged entries, and vote only for a "
                 "candidate whose log is at least as up to date as your own.",
             ),
@@ -86,7 +86,7 @@ TEMPLATES: dict[Code, Template] = {
         "Log Matching violated (Raft §5.3)",
         cases={
             "changed-term": case(
-                "{node} sent {entry:entry}, and later gave its term as {term}",
+                "{node} sent {entry:entry}, but later claimed that this entry has term {term}",
                 "prev_log_term must be the term of the entry at prev_log_index.",
             ),
             "different-predecessors": case(
@@ -98,8 +98,9 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "no-truncation": Template(
         "Acknowledged entry discarded (Raft §5.3)",
-        "{node} acknowledged {entry:entry}, but then rejected an append_entries that follows it"
-        "<{late}, after receiving one with fewer entries>",
+        "{node} acknowledged {entry:entry}, but then rejected an append_entries that named it as "
+        "the previous entry<{late}. In between, {node} received an append_entries with fewer "
+        "entries>",
         TRUNCATE_HINT,
     ),
     "read-index": Template(
@@ -125,14 +126,14 @@ TEMPLATES: dict[Code, Template] = {
         "Missing heartbeats (Raft §5.2)",
         "{node}, the leader of term {term}, sent {nodes[1]} nothing for {silence:seconds} while "
         "sending {sent:,} messages to other nodes, and {nodes[1]} then started an election",
-        "Keep sending heartbeats to every follower while replicating to another.",
+        "Keep sending heartbeats to all followers, even while replicating entries to one of them.",
     ),
     "no-election": Template(
         "Long wait for an election",
         "for {wait:seconds}, {node} neither replied to a leader nor requested votes, although it "
         "received {received:,} messages",
-        "Only the leader's append_entries and granting a vote should reset the election timer "
-        "(Figure 2).",
+        "A follower should reset its election timer only when it receives append_entries from the "
+        "current leader or grants a vote (Figure 2).",
     ),
     "raft-unchecked": Template(
         "Raft's invariants were not checked, because the messages differ from the tutorial's",
@@ -141,7 +142,7 @@ TEMPLATES: dict[Code, Template] = {
             "missing-field": case("{type} lacks the field {field}"),
             "extra-field": case("{type} has the extra field {field}"),
             "field-type": case("the {field} field of {type} has a different type"),
-            "relayed": case("{type} names a node other than its sender"),
+            "relayed": case("{type} was sent on behalf of another node"),
         },
     ),
 }

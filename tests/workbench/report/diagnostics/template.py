@@ -1,4 +1,4 @@
-"""The template language of diagnostics: `str.format`, plus optional clauses.
+"""The template language of diagnostics: `str.format`, plus optional sections.
 
 A template can refer to a finding's details by name, and to these fields:
 
@@ -11,7 +11,7 @@ A template can refer to a finding's details by name, and to these fields:
 | ops                | an `EventText` for each event                                 |
 | messages           | their bodies; empty unless the journal has kept all of them   |
 
-A clause in <angle brackets> is omitted if one of its fields is missing, None, False or empty.
+Text in <angle brackets> is omitted if one of its fields is missing, None, False or empty.
 True prints as nothing, so `<{flag}text>` prints the text only if the flag is set. `FORMATS` lists
 the additional format specifiers.
 """
@@ -47,14 +47,15 @@ class Template(NamedTuple):
     evidence: str = ""
     hint: str = ""  # what to try, in whole sentences
     quote: str = ""  # a message, a node's output, or a list
-    # Variants by the finding's "case". Their non-empty parts replace those above.
+    # Variants of this template, selected by the finding's `details["case"]`. Each non-empty part of
+    # the variant replaces the corresponding part above.
     cases: Mapping[str, Template] = {}
     # Computes the fields that the template language cannot express.
     extra: Callable[[Fields], dict[str, Any]] | None = None
 
 
 def case(evidence: str, hint: str = "", quote: str = "") -> Template:
-    """Returns a variant that keeps the problem of its template."""
+    """Returns an entry for `Template.cases` that overrides everything except the problem."""
     return Template("", evidence, hint, quote)
 
 
@@ -66,8 +67,8 @@ class EventText(NamedTuple):
     type: str
     value: str
     at: str
-    start: str  # the invocation of its operation
-    end: str  # the completion of its operation
+    start: str  # when the event's operation was invoked
+    end: str  # when the event's operation completed
 
     def __str__(self) -> str:
         return f"{self.client}'s {self.f} {self.at}"
@@ -87,7 +88,7 @@ def _entry(entry: Sequence[Any]) -> str:
 FORMATS: dict[str, Callable[[Any], str]] = {
     "and": joined,
     "edn": lambda value: show(value, VALUE_WIDTH),
-    "entry": _entry,  # of a Raft log, as (term, index)
+    "entry": _entry,  # formats a Raft log entry, given as (term, index)
     "list": lambda values: ", ".join(map(show, values)),
     "names": lambda names: joined([json.dumps(name, ensure_ascii=False) for name in names]),
     "seconds": lambda ns: f"{seconds(ns)} s",
@@ -122,7 +123,11 @@ class Fields(Formatter):
         start, end = operation.invocation, operation.completion
 
         def at(op: Op) -> str:
-            """Adds the index for a recorded history, which has no trace to look the event up in."""
+            """Formats the time of an event.
+
+            For a history recorded by another tool, this includes the event's index, so that the
+            user can find the event in the file.
+            """
             time = f"at {seconds(op.time)} s"
             if has_clients:
                 return time
@@ -134,7 +139,11 @@ class Fields(Formatter):
         )
 
     def fill(self, template: str, **more: Any) -> str:
-        """Fills a template. Raises LookupError if a field outside a clause is missing."""
+        """Substitutes the finding's fields, and any in `more`, into a template.
+
+        Text in <angle brackets> is optional, and is dropped if a field in it is missing or empty. A
+        missing field anywhere else raises LookupError.
+        """
         named, parts = self.named | more, re.split("[<>]", template)
         return "".join(
             self.vformat(part, (), named)

@@ -30,14 +30,16 @@ from workbench.model.record import Record
 from workbench.report import roles
 from workbench.report.drawing import describe_operation, tag, tooltip
 
-SAMPLE_SIZE = 500  # operations per outcome; as many of the slowest are drawn in addition
+# When an outcome has many operations, a chart draws an even sample of about this many, plus this
+# many of the slowest.
+SAMPLE_SIZE = 500
 MAX_ROLE_SPANS = 1_000
 MAX_PROCESS_ROWS = 60
 RATE_BINS = 100
 MIN_LATENCY_MS = 0.01  # the bottom of the logarithmic axis
 MIN_LABELLED_BAR_PERCENT = 7
 LEGEND_ORDER = ("leader", "candidate", "follower", "paused", "down", "fault", *OUTCOMES, "anomaly")
-# Maps nemesis operations to the start-X and stop-X that all other faults use.
+# Jepsen's names for kills and pauses, mapped to the start-X and stop-X form of all other faults.
 NEMESIS_ALIASES = {
     "kill": "start-kill",
     "start": "stop-kill",
@@ -50,7 +52,7 @@ class Fault(NamedTuple):
     start: int
     end: int
     name: str
-    value: Any  # of the nemesis operation, such as the grudge of a partition
+    value: Any  # the nemesis event's :value, such as the links that a partition cuts
 
 
 Interval = TypeVar("Interval", Fault, Operation, roles.Span)
@@ -95,7 +97,11 @@ def natural_order(name: str | Path) -> tuple[int, str]:
 
 
 def _faults(history: Iterable[Op], run_end: int) -> Iterator[Fault]:
-    """Yields the faults. The nemesis logs each start twice, and only the second has the details."""
+    """Yields the faults in a history.
+
+    The nemesis records two events when a fault starts. The start time comes from the first, and the
+    value from the second, which has the details.
+    """
     active: dict[str, Fault] = {}
     for op in history:
         if op.process != "nemesis":
@@ -289,7 +295,10 @@ def _process_rows(ops: Iterable[Operation]) -> list[list[int | str]]:
 
 
 def _sample(all_ops: Sequence[Operation]) -> Iterator[Operation]:
-    """Yields the operations to draw. A frequent outcome is sampled, but keeps its slowest."""
+    """Yields the operations to draw.
+
+    If an outcome has too many operations, this yields an even sample of them plus the slowest ones.
+    """
     for name in OUTCOMES:
         ops = [op for op in all_ops if outcome(op) == name]
         if len(ops) > 2 * SAMPLE_SIZE:

@@ -30,10 +30,11 @@ LOG_RESOLUTION = 1000  # ns; simulated nodes' logs round their times to this
 CLIENTS_LANE = "clients"
 HEADER_HEIGHT = 26
 ROW_HEIGHT = 20
-LABEL_OFFSET = 6  # keeps a label's halo from covering its arrow
+LABEL_OFFSET = 6  # raises a label so that its background does not hide the arrow
 MIN_LANE_WIDTH = 38
 LABEL_WIDTH = 40  # characters of a message's fields; more would cover the arrows
-CHARS_PER_PERCENT = 1.7  # on a desktop screen
+# The number of characters that fit into 1% of the diagram's width on a desktop screen.
+CHARS_PER_PERCENT = 1.7
 
 DATE_PREFIX = re.compile(r"^\d{4}[-/]\d\d[-/]\d\d[T ][\d:.,]+Z?\s*")
 NOISY_LOG_LINE = re.compile(
@@ -66,7 +67,8 @@ class RowItem(NamedTuple):
     """Something that needs a row. Events sort in the order in which they are drawn."""
 
     time: int  # ns
-    message_id: float  # for a log line, a value between two ids
+    # A log line has no id, so it gets a value that sorts it between the right messages.
+    message_id: float
     kind: int  # SEND, RECEIVE or LOG
     line_number: int = 0
 
@@ -75,7 +77,7 @@ def failure_diagram(record: Record) -> str:
     """Draws the messages that explain a failure, with the same annotations as its trace."""
     selection = Selection(record)
     messages = selection.messages(MAX_MESSAGES)
-    # The selection omits the nodes' setup, so omit what they logged during it too.
+    # The diagram omits setup messages such as init, so also omit the lines logged during setup.
     lines = [line for line in log_lines(record, messages) if line.time >= messages[0].sent_at]
     for event in trace.network_events(record):
         lines.append(LogLine(event.time, event.names[0] or CLIENTS_LANE, event.text))
@@ -87,7 +89,8 @@ def failure_diagram(record: Record) -> str:
 def log_lines(record: Record, messages: Sequence[Envelope]) -> list[LogLine]:
     """Returns the first lines that the nodes logged while these messages were exchanged.
 
-    If the messages include the run's first or last one, the range is open at that end.
+    If `messages` includes the run's first message, earlier lines count too. If it includes the
+    run's last message, so do later lines.
     """
     if not messages:
         return []
@@ -121,7 +124,8 @@ def message_diagram(
     height = max(ys.values(), default=HEADER_HEIGHT) + 12
 
     arrows: list[str] = []
-    labels: dict[int, str] = {}  # by y: a message to several nodes has only one label
+    # Keyed by y, so that a broadcast, whose messages share a row, gets only one label.
+    labels: dict[int, str] = {}
     for message in messages:
         is_marked = message.id in marked
         x1, x2 = xs[_lane(message.src)], xs[_lane(message.dest)]
@@ -158,8 +162,8 @@ def _log_event(line: LogLine, number: int, messages: Sequence[Envelope]) -> RowI
 def _assign_rows(messages: Sequence[Envelope], log_events: Sequence[RowItem]) -> dict[RowItem, int]:
     """Returns the y of each event, in order.
 
-    Consecutive events share a row if they are the sending and the receipt of one message,
-    simultaneous receipts, or the sending or receipt of the same payload by several nodes.
+    Two consecutive events share a row in three cases: a message is sent and then received, two
+    messages are received at the same time, or one node sends the same payload to several nodes.
     """
     by_id: dict[float, Envelope] = {message.id: message for message in messages}
 
@@ -219,7 +223,8 @@ def _label(message: Envelope, x1: float, x2: float, y: int, is_marked: bool, not
     type, _, fields = trace.format_message(message, MAX_EXCERPT_CHARS).partition(" ")
     name = " ".join([trace.MARK] * is_marked + client_names + [type])
     x, direction = x1, 1 if x1 < x2 else -1
-    if direction < 0 and len(name) > x1 * CHARS_PER_PERCENT:  # it would cover the timestamps
+    # If a label on the left would cover the timestamps, put it next to the receiver instead.
+    if direction < 0 and len(name) > x1 * CHARS_PER_PERCENT:
         x, direction = x2, 1
     room = int((100 - x if direction > 0 else x) * CHARS_PER_PERCENT) - len(name)
     fields = shorten(fields, min(room, LABEL_WIDTH)) if room > 8 else ""
