@@ -1,7 +1,7 @@
 """Checkers: pure functions from a history to a Verdict, ported from Maelstrom, Jepsen and Elle.
 
-Each workload has a module with a function `check(history, ...)`. A history is all that it needs, so
-`./maelstrom check` works on any recording.
+Each workload has a module with a function `check(history, ...)`. That function needs nothing but
+the history, so `./maelstrom check` can also check histories that other tools recorded.
 
     module            workloads               original
     echo              echo                    maelstrom.workload.echo
@@ -20,5 +20,6 @@ The other modules:
     clojure   Clojure's sort order and hash order, on which some of Jepsen's results depend
 
 The ports keep the quirks of the originals so that the verdicts agree. An anomaly that the original
-misses is reported as a warning, which does not affect the verdict. The manual lists the exceptions.
+misses is reported as a warning, which does not affect the verdict. The few cases in which verdicts
+deliberately differ are listed in the workbench's README.
 """

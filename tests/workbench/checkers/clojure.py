@@ -1,7 +1,8 @@
 """Clojure's sort order and hash order.
 
-When a history contradicts itself, some of Jepsen's checkers use whichever candidate a set yields
-first. Reporting the same anomalies requires iterating in the same order.
+When a history contradicts itself, for example with two messages at one kafka offset, some of
+Jepsen's checkers pick whichever candidate comes first in a hash set. To report the same anomalies,
+we have to reproduce the iteration order of those sets.
 """
 
 from __future__ import annotations
@@ -47,7 +48,8 @@ def try_sort(items: Iterable[T], key: Callable[[T], Any] = lambda item: item) ->
         return unsorted
 
 
-# Hash sets are 32-way tries. Each level consumes five bits of the hash, lowest bits first.
+# Clojure's and Bifurcan's hash sets are 32-way tries, so their iteration order follows from each
+# member's path in the trie. Each level consumes five bits of the hash, lowest bits first.
 
 
 def set_order_key(value: Any) -> tuple[int, ...]:
@@ -58,9 +60,10 @@ def set_order_key(value: Any) -> tuple[int, ...]:
 
 
 def in_bifurcan_order(lists: Collection[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
-    """Orders lists of integers as a set of Bifurcan, Elle's collections library, does.
+    """Sorts lists of integers into the iteration order of a Bifurcan set, as used by Elle.
 
-    Each member is stored at the first depth where its path is unique. Shallow members come first.
+    Bifurcan stores each member at the first depth of its trie where the member's path is unique,
+    and iterates over shallower members first.
     """
     paths = {member: _trie_path(_list_hash(member)) for member in lists}
     prefix_counts = Counter(path[:depth] for path in paths.values() for depth in TRIE_DEPTHS)
@@ -84,7 +87,8 @@ def _list_hash(value: tuple[Any, ...]) -> int:
     for element in value:
         number = element if isinstance(element, int) else 0
         code = (31 * code + (number ^ number >> 32)) & MASK_32
-    if code >> 31:  # folding a negative long into 32 bits inverts them
+    # Java folds a long into 32 bits by XORing its halves, which inverts a negative number's bits.
+    if code >> 31:
         code ^= MASK_32
     code ^= code >> 20 ^ code >> 12
     return code ^ code >> 7 ^ code >> 4

@@ -29,11 +29,12 @@ def check(ops: Sequence[Op]) -> Verdict:
         is_swapped = findings[0].values[1] in [each.invocation.value for each in operations]
         findings[0] = findings[0].with_details(is_swapped=is_swapped)
     failures = sum(each.type == "fail" for each in operations)
-    if 0 < failures < len(operations):  # if all failed, the stats checker reports it
+    # If every request failed, the "never-ok" finding already reports that.
+    if 0 < failures < len(operations):
         findings.append(reason("echo-failed", failures=failures, total=len(operations)))
     return Verdict.of(not errors, {"errors": errors}, findings)
 
 
 def _payload(op: Op) -> Any:
-    """Returns the echoed payload. A handwritten history may have it in place of the whole reply."""
+    """Returns the echoed payload. The event's value is the whole reply, or just the payload."""
     return get_in(op.value, "echo") if isinstance(op.value, dict) else op.value

@@ -19,12 +19,13 @@ order is judged by a message's *position*: its index among the offsets in use.
 | poll-skip             | a poll skipped positions since the process's previous poll         |
 | nonmonotonic-poll     | a poll started at or before the end of the process's previous poll |
 | nonmonotonic-send     | a send landed at or before the process's previous send             |
-| int-poll-skip, ...    | a skip or a step back among the polls or sends of one operation    |
+| int-poll-skip, ...    | like the three above, but within a single operation                |
 | G1c, G1c-realtime     | operations form a dependency cycle; see `elle.graph`               |
 
-Every type makes the history invalid, except int-send-skip. If clients subscribe to keys, Kafka may
-rebalance them, so poll-skip and nonmonotonic-poll are allowed too. A send with an unknown outcome
-is in the log only if a poll returned its message. Polls need not return recent messages.
+Every type makes the history invalid, except int-send-skip. If clients use subscribe, Kafka may move
+keys between clients at any time, so poll-skip and nonmonotonic-poll are allowed too. A send with an
+unknown outcome is in the log only if a poll returned its message. Polls need not return recent
+messages.
 
 Jepsen's checker crashes if a poll returns a message that was never sent; the verdict here is then
 unknown. It also crashes if every poll of some key is empty, which is not an error here.
@@ -57,11 +58,13 @@ from workbench.model.verdict import Verdict, reason, type_change
 ALLOWED_ERRORS = {"int-send-skip"}
 REBALANCE_ERRORS = {"poll-skip", "nonmonotonic-poll"}
 OFFSET_ERRORS = {"duplicate", "inconsistent-offsets"}
-SLOW_POLL_SECONDS = 0.5  # slower polls may not reach the end of a log in time
+# If an operation took longer than this, the diagnostic for unseen messages mentions it, because
+# slow polls may not reach the end of a log before the run ends.
+SLOW_POLL_SECONDS = 0.5
 MAX_ERRORS_PER_TYPE = 32
 MAX_MESSAGES_PER_FINDING = 5
 
-# Keys and messages are EDN identities, so they are hashable.
+# Keys and messages have been converted by `edn.identity`, which makes them hashable.
 Key = Any
 Message = Any
 Records = dict[Key, list[tuple[int | None, Message]]]  # (offset if known, message), by key
@@ -95,7 +98,8 @@ def check(ops: Sequence[Op]) -> Verdict:
         entries[type] = keyed({"count": len(group), "errs": group[:MAX_ERRORS_PER_TYPE]})
     if not history.ops:
         return Verdict.of(None, entries, [reason("inconclusive", case="no-operations")])
-    # A duplicated message has no single position, so ordering errors may be mere side effects.
+    # If a message is duplicated, explain only the errors about offsets. Such a message has no
+    # single position, so the other errors may be mere side effects.
     causes = [type for type in bad if "duplicate" not in errors or type in OFFSET_ERRORS]
     findings = [error for type in causes for error in errors[type] if error.code != "cycle-exists"]
     return Verdict.of(not bad, entries, findings)
@@ -109,7 +113,7 @@ class KafkaOp:
     """An invocation or a completion, with its micro-ops parsed."""
 
     op: Op
-    invocation: Op  # `op` itself if that is an invocation
+    invocation: Op  # for an invocation, the same event as `op`
     sent: Records
     polled: Records
 
@@ -124,14 +128,15 @@ class KafkaOp:
         return self.polled if f == "poll" else self.sent
 
 
-Offsets = dict[int, dict[Message, KafkaOp]]  # each offset's messages, and the first witness of each
+# Maps each offset to the messages seen there, and each of those to the first event that saw it.
+Offsets = dict[int, dict[Message, KafkaOp]]
 
 
 class Log:
     """The reconstructed log of one key (jepsen.tests.kafka/version-orders).
 
     If an offset holds several messages, Jepsen picks the first in hash order. `messages` and
-    `position` have only that one; `first_position` and `last_position` have them all.
+    `position` include only that message, whereas `first_position` and `last_position` include all.
     """
 
     def __init__(self, offsets: Offsets) -> None:
@@ -324,7 +329,10 @@ def _unseen(history: KafkaHistory) -> Iterator[Finding]:
 
 
 def _order_errors(history: KafkaHistory, f: str) -> Iterator[Finding]:
-    """Yields skips and steps back among a process's polls or sends, as selected by `f`."""
+    """Yields a finding wherever a process skips messages or moves backwards in a log.
+
+    `f` is "poll" or "send", and selects which of the process's operations are compared.
+    """
     for events, key, before, after in _consecutive_messages(history, f):
         log, is_internal = history.logs[key], len(events) == 1
         start, end = log.position.get(before), log.position.get(after)
@@ -332,7 +340,8 @@ def _order_errors(history: KafkaHistory, f: str) -> Iterator[Finding]:
             continue
         is_skip = end > start
         if is_skip and f == "send" and not is_internal:
-            continue  # other processes may have sent in between
+            # A gap between two sends is normal: other processes may have sent in between.
+            continue
         type = f"{f}-skip" if is_skip else f"nonmonotonic-{f}"
         yield reason(
             "skipped-messages" if is_skip else "nonmonotonic-offsets",
@@ -385,7 +394,10 @@ def _consecutive_events(history: KafkaHistory, f: str) -> Iterator[tuple[KafkaOp
 
 
 def _cycles(history: KafkaHistory) -> Iterator[Finding]:
-    """Yields cycles of wr edges, from a send to the polls of its message, and real-time edges."""
+    """Yields the dependency cycles among sends and polls.
+
+    The graph has real-time edges, and a wr edge from each send to the polls of its message.
+    """
     graph = Graph((Operation(each.invocation, each.op) for each in history.completions), [WR])
     for (key, message), pollers in history.pollers.items():
         if sender := history.sender.get((key, message)):

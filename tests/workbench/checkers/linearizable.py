@@ -3,26 +3,26 @@
 A history is linearizable if each operation can be given an instant between its invocation and its
 completion, such that the resulting order is legal for a single register. The checker builds that
 order one operation at a time and backtracks when it gets stuck (J. Wing and C. Gong, Testing and
-verifying concurrent objects, 1993). It never visits a *configuration*, a set of linearized
-operations with the register's value, twice (G. Lowe, Testing for linearizability, 2017).
+verifying concurrent objects, 1993). A *configuration* is a set of linearized operations together
+with the register's value, and none is visited twice (G. Lowe, Testing for linearizability, 2017).
 
 What each completion proves:
 
 | completion             | read of v           | write of v, cas from a to b           |
 |------------------------|---------------------|---------------------------------------|
-| ok                     | the register held v | it took effect; for cas, a was held   |
+| ok                     | the register held v | it took effect (a cas found value a)  |
 | fail, error 20         | the key was absent  | cas: the key was absent               |
 | fail, error 22         | nothing             | cas: the register did not hold a      |
 | fail, any other error  | nothing             | it never took effect                  |
-| fail without an error  | nothing             | the same, but see `Assumptions`       |
+| fail without an error  | nothing             | no effect, but see `Assumptions`      |
 | info, or no completion | nothing             | it may take effect at any later time  |
 
 Knossos, Maelstrom's checker, drops all failed operations (knossos.history/complete) and accepts any
 read of nil (knossos.model/cas-register). `Evidence` selects how much of the table applies.
 
-Null and absent are different states, and only absent explains error 20. A read of nil or a cas from
-nil matches both, because some stores return nil for an absent key. Values are compared as in
-Clojure, so 1, 1.0 and true are distinct.
+A key that holds null is different from an absent key, and error 20 is legal only for an absent key.
+A read of nil or a cas from nil is legal in both states, because some stores return nil for an
+absent key. Values are compared as in Clojure, so 1, 1.0 and true are distinct.
 """
 
 from __future__ import annotations
@@ -52,22 +52,25 @@ from workbench.model.history import (
 from workbench.model.options import CAS_MISMATCH, CAS_NO_EFFECT, DEFAULT_BUDGET
 from workbench.model.verdict import UNKNOWN, Results, Verdict, combine_validity, reason
 
-DEPTH_FIRST_BUDGET = 50_000  # configurations, in addition to two per operation
-MASK_BITS_PER_BUDGET_UNIT = 1024  # the budget bounds memory, so long masks cost extra
+# The depth-first search may visit this many configurations, plus two per operation.
+DEPTH_FIRST_BUDGET = 50_000
+# The budget is meant to bound memory, so a configuration costs one extra unit of it for every this
+# many bits in its bit masks.
+MASK_BITS_PER_BUDGET_UNIT = 1024
 MAX_FINAL_PATHS = 10
 MAX_PATH_STEPS = 8
 
 State = int  # an index into `Register.values`
 ABSENT, NULL = 0, 1
-NO_VALUE = Symbol("absent")  # represents ABSENT in steps and findings
+NO_VALUE = Symbol("absent")  # the value that is reported for an absent key
 
 
 class Evidence(IntEnum):
     """Which completions count as observations of the register. Each level includes the previous."""
 
-    KNOSSOS = 0  # ok operations, except reads of nil
-    NOT_FOUND = 1  # error 20
-    ALL = 2  # error 22, and reads of nil
+    KNOSSOS = 0  # only ok operations, except for reads of nil
+    NOT_FOUND = 1  # x
+    ALL = 2  # also error 22 (precondition-failed) and reads of nil
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +78,9 @@ class Assumptions:
     """Facts about a register that its history does not state."""
 
     initial: Any = None  # the value before the first write; None for an absent key
-    # With CAS_MISMATCH, a cas that failed without an error proves that the register held another
-    # value, and reads of nil always count. With CAS_NO_EFFECT, such a cas proves nothing.
+    # How to interpret a cas that failed without an error. With CAS_NO_EFFECT, it proves nothing.
+    # With CAS_MISMATCH, it proves that the register did not hold the expected value; reads of nil
+    # then also count as observations at every `Evidence` level.
     failed_cas: str = CAS_NO_EFFECT
 
 
@@ -102,7 +106,8 @@ class Analysis:
     # The rest is set only for an invalid history.
     failed: Operation | None = None  # the operation that cannot be linearized
     operations: Sequence[Operation] = ()
-    final_paths: Sequence[Sequence[Step]] = ()  # the ends of the longest orders, then `failed`
+    # The last few steps of each of the longest partial linearizations, each followed by `failed`.
+    final_paths: Sequence[Sequence[Step]] = ()
 
 
 def check(
@@ -129,7 +134,8 @@ def check(
         "results": {key: _knossos_results(analysis) for key, analysis in analyses.items()},
         "failures": [key for key, analysis in analyses.items() if analysis.valid is False],
     }
-    findings.sort(key=lambda finding: not finding.events)  # invalid keys before unknown ones
+    # Put findings that cite events (from invalid keys) ahead of those from inconclusive keys.
+    findings.sort(key=lambda finding: not finding.events)
     valid = combine_validity(analysis.valid for analysis in analyses.values())
     return Verdict.of(valid, entries, findings, files)
 
@@ -137,7 +143,11 @@ def check(
 def _check_key(
     ops: Sequence[Op], budget: int, assumptions: Assumptions, lenient: bool
 ) -> tuple[Analysis, list[Finding]]:
-    """Analyses one key with all evidence. If it is invalid, finds the least evidence needed."""
+    """Checks one key, and returns its analysis and findings.
+
+    The first pass uses every completion as evidence. If that finds an anomaly, further passes use
+    less evidence, to decide whether the anomaly makes the history invalid or is only a warning.
+    """
     analysis = analyse(ops, budget, assumptions, Evidence.ALL)
     findings, needs_error_20 = [], False
     if analysis.valid is False and (anomaly := analysis.finding):
@@ -185,7 +195,7 @@ class Transition:
     operation: Operation
     precondition: frozenset[State] | None  # None allows any state
     next_state: State | None  # None if the operation only observes the register
-    negated: bool = False  # the state must not be in `precondition`
+    negated: bool = False  # if true, the state must not be in `precondition`
 
     def allows(self, state: State) -> bool:
         if self.precondition is None:
@@ -209,7 +219,8 @@ class Register:
         self.initial = ABSENT if assumptions.initial is None else self._state(assumptions.initial)
         self.operations = operations(ops)
         self.transitions = [each for each in map(self._transition, self.operations) if each]
-        # Operations with a known outcome in completion order, and the others in invocation order.
+        # `known` holds the operations with a known outcome, in completion order. `pending` holds
+        # those with an unknown outcome, in invocation order.
         known = [each for each in self.transitions if not _is_pending(each.operation)]
         self.known = sorted(known, key=lambda each: _end(each.operation))
         self.pending = [each for each in self.transitions if _is_pending(each.operation)]
@@ -235,7 +246,7 @@ class Register:
         return frozenset([ABSENT, NULL] if value is None else [self._state(value)])
 
     def _transition(self, op: Operation) -> Transition | None:
-        """Returns None if the operation neither changes the register nor proves anything."""
+        """Returns an operation's transition, or None if it neither changes nor observes state."""
         if op.f not in ("read", "write", "cas"):
             raise HistoryError(
                 f"cannot check :{op.f}; a register supports only :read, :write and :cas. Use -w to "
@@ -279,11 +290,11 @@ def _end(op: Operation) -> float:
 
 @dataclass(slots=True, eq=False)
 class Linearization:
-    """A partial linearization, as a linked list that starts at its end."""
+    """A partial linearization, also called a path, as a list linked from end to start."""
 
     previous: Linearization | None
-    transitions: list[Transition]  # one write, or any number of observations
-    state: State  # after these transitions
+    transitions: list[Transition]  # one write or cas, or any number of read-only operations
+    state: State  # the register's state after these transitions
 
     def links(self) -> Iterator[Linearization]:
         """Yields this path and its prefixes, longest first."""
@@ -301,17 +312,19 @@ class Linearization:
         return next(writes, None)
 
 
-# (level, mask, used, path). The first `level` operations of `Register.known` are linearized, and so
-# is operation `level + i` if bit i of `mask` is set. This keeps the mask about as short as the
-# number of processes. `used` has a bit for each linearized operation of `Register.pending`.
+# A state of the search: (level, mask, used, path). The first `level` operations of `Register.known`
+# are linearized, and so is operation `level + i` if bit i of `mask` is set. Making the mask
+# relative to `level` keeps it to about one bit per process. `used` has a bit for each linearized
+# operation of `Register.pending`, and `path` is the order chosen so far.
 Configuration = tuple[int, int, int, Linearization]
 
 
 def _candidates(known: list[Transition], limit: int) -> list[list[int]]:
     """Lists, for each level, the indices of the known operations that may be linearized next.
 
-    These are the level's own operation, and later ones that were invoked before it completed. The
-    final level has none. Returns [] if there are more than `limit` in total.
+    At level i, the first i operations of `known` have been linearized. The candidates are operation
+    i, and the later ones that were invoked before it completed. Returns [] if there are more than
+    `limit` candidates in total.
     """
     uninvoked = sorted(
         range(len(known)), key=lambda index: -known[index].operation.invocation.index
@@ -336,9 +349,10 @@ def _search(
 ) -> Analysis | None:
     """Explores configurations until it has a verdict. Returns None if the budget runs out.
 
-    A configuration is *dominated*, and skipped, if a visited one differs only in having used a
-    subset of its pending operations. Breadth-first order visits shorter paths first, and among them
-    those with fewer pending operations, so it rarely visits one that is dominated later.
+    A configuration is *dominated* if an already visited one is the same except that it has
+    linearized only a subset of its pending operations. The visited one has more options left, so
+    the dominated one is skipped. Breadth-first order tries shorter paths first, and among them
+    those with fewer pending operations, so it wastes little work on dominated configurations.
     """
     cost = 0
     visited: dict[tuple[int, int, State], list[int]] = {}  # `used` masks, by level, mask and state
@@ -372,9 +386,10 @@ def _search(
 def _observe(
     register: Register, candidates: list[list[int]], configuration: Configuration
 ) -> Configuration:
-    """Linearizes all observations that the state allows, and advances the level.
+    """Linearizes every read-only operation that is legal in the current state.
 
-    Doing so eagerly loses no linearization, because observations do not change the state.
+    Doing so eagerly cannot rule out a linearization, because these operations do not change the
+    state. The level is then advanced past all operations that have been linearized.
     """
     level, mask, used, path = configuration
     observed: list[Transition] = []
@@ -401,8 +416,9 @@ def _successors(
 ) -> Iterator[Configuration]:
     """Yields the configurations reached by linearizing one more write or cas.
 
-    Depth-first search visits the last one first, so the most promising comes last: the known
-    operation that completed earliest. Of equivalent pending operations, only the oldest is tried.
+    Depth-first search continues with the last configuration yielded, so the most promising choice
+    comes last: the known operation that completed earliest. If several pending operations have the
+    same precondition and effect, only the oldest is tried.
     """
     level, mask, used, path = configuration
     tried: set[tuple[frozenset[State] | None, State]] = set()
@@ -425,7 +441,7 @@ def _successors(
 
 
 def _explain(register: Register, level: int, dead_ends: Iterable[Linearization]) -> Analysis:
-    """Builds the analysis of a history in which no path gets past the operation at `level`."""
+    """Builds the analysis of a history in which `register.known[level]` cannot be linearized."""
     failed = register.known[level]
     op = failed.operation
     paths = sorted(
@@ -480,9 +496,10 @@ def _stale_read(
 def _non_linearizable(register: Register, level: int, paths: Sequence[Linearization]) -> Finding:
     """Returns a finding that lists the values the register could have held instead.
 
-    Each of its "states" is [value, index of the write, index of a witness of the write]. To keep
-    the message short, the indices are omitted if there are more than two states, and the states due
-    to pending writes may be summarized as the count "unknown_writes".
+    The finding's "states" detail has one entry per value: [value, index of the write that stored
+    it, index of an operation that observed that write]. To keep the message short, the indices are
+    omitted if there are more than two values, and values from writes with an unknown outcome may be
+    replaced by a count, "unknown_writes".
     """
     failed = register.known[level]
     op, unknown_writes = failed.operation, None
@@ -514,7 +531,8 @@ def _non_linearizable(register: Register, level: int, paths: Sequence[Linearizat
 def _witness(path: Linearization, op: Operation) -> Operation | None:
     """Returns an operation that observed the path's last write and completed before `op` began.
 
-    Returns None if the write itself had completed by then, and so needs no witness.
+    Such an operation proves that the write took effect before `op`. Returns None if the write
+    itself had completed by then, because no further proof is needed.
     """
     write = path.last_write()
     if not write or _end(write) < op.invocation.index:
@@ -543,7 +561,7 @@ def _failed_source(register: Register, op: Operation) -> Operation | None:
 
 
 def _final_steps(register: Register, path: Linearization, failed: Operation) -> list[Step]:
-    """Returns the last steps of a path, followed by the impossible step."""
+    """Returns the last steps of a path, followed by a step for the illegal operation `failed`."""
     backwards = (
         Step(each.operation, register.value(link.previous.state), register.value(link.state))
         for link in path.links()

@@ -23,7 +23,8 @@ from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Record
 from workbench.model.verdict import UNKNOWN, VALID, Results, Verdict, combine_validity, reason
 
-# Anomalies that prove nothing unless the run got as far as its final reads.
+# These anomalies are discarded if the run stopped before its final reads, because the data that
+# seems to be missing might still have appeared.
 NEEDS_FINAL_READS: set[Code] = {
     "empty-transaction-graph",
     "lost-element",
@@ -94,7 +95,10 @@ def _tolerate_rejections(parts: Results, events: Sequence[Op]) -> None:
 
 
 def _mark_interrupted(parts: Results, interruption: Finding, stopped_early: bool) -> None:
-    """Adds an unknown part, and withdraws failures that a longer run might have avoided."""
+    """Updates the results of an interrupted run, so that its verdict is at best unknown.
+
+    Failures of :stats and :availability become unknown, because a longer run might have passed.
+    """
     for name in STATS, AVAILABILITY:
         if parts[name][VALID] is False:
             parts[name][VALID] = UNKNOWN
@@ -131,7 +135,9 @@ def _counts(events: Sequence[Op]) -> Results:
 def _availability(events: Sequence[Op], minimum: float | None) -> Results:
     """Computes the fraction of ok operations (maelstrom.checker/availability-checker).
 
-    A cas that did not match is not ok. Maelstrom uses a 32-bit float, so 9 of 10 is below 0.9.
+    A cas that found a different value does not count as ok. Like Maelstrom, this rounds the
+    fraction to a 32-bit float before comparing it, so 9 ok operations out of 10 fall just short of
+    --availability 0.9.
     """
     types = Counter(op.type for op in events)
     fraction = types["ok"] / types["invoke"] if types["invoke"] else 1.0

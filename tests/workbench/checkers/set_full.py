@@ -9,13 +9,13 @@ after the element's add was invoked.
 
 | outcome    | condition                                                 |
 |------------|-----------------------------------------------------------|
-| stable     | last present exists, and was invoked after last absent    |
-| lost       | last absent was invoked after both last present and known |
+| stable     | "last present" exists, and is later than "last absent"    |
+| lost       | "last absent" is later than "last present" and "known"    |
 | never-read | neither                                                   |
 
-The latency of a stable element is the time from known to last absent. The element is stale if that
-is at least 1 ms. A history is invalid if an element is lost. Otherwise it is valid if some element
-is stable, and unknown if none is.
+The latency of a stable element is the time from its "known" event to its "last absent" read. The
+element counts as stale if that is at least 1 ms. A history is invalid if an element is lost.
+Otherwise it is valid if some element is stable, and unknown if none is.
 
 Jepsen misses three anomalies, which are warnings here: an element that appears twice in one read,
 an element that was never added, and an element that is missing from only some of the final reads.
@@ -110,7 +110,8 @@ def _check_set(ops: Sequence[Op]) -> Verdict:
         by_outcome[element.outcome].append(element)
     valid = False if by_outcome["lost"] else True if by_outcome["stable"] else None
 
-    # An integer that was read back as another type looks lost. Report the cause instead.
+    # If an integer was read back as a float or a string, the integer looks lost. Report the type
+    # change instead of the loss.
     unexpected = list(_unexpected_elements(ops))
     retyped = [finding for finding in unexpected if "integer" in finding.details]
     retyped_values = {finding.details["integer"] for finding in retyped}
@@ -134,19 +135,22 @@ def _is_add_invocation(op: Op) -> bool:
 
 
 def _values_read(op: Op) -> list[Any]:
-    """Returns the identities of the elements that a read returned, in order. Nil is empty."""
+    """Returns the elements that a read returned, in order, made hashable by `edn.identity`.
+
+    A read of nil counts as an empty set.
+    """
     values = [] if op.value is None else op.value
     if isinstance(values, frozenset):
         values = sorted(values, key=show)
     if not isinstance(values, list):
         raise HistoryError(f"the read at index {op.index} must be a list, not {show(values)}")
-    if set(map(type, values)) <= {int, str}:  # fast path: these are their own identities
+    if set(map(type, values)) <= {int, str}:  # fast path: `identity` would not change these
         return values
     return [identity(value) for value in values]
 
 
 def _mark_known(elements: dict[Any, Element], oks: Sequence[Operation]) -> None:
-    """Sets each element's `known`."""
+    """Sets each element's `known` to the first completion that proves the element exists."""
     remaining = set(elements)
     for op in (each.completion for each in oks):
         if op.f != "read" and op.f not in ADD_OPERATIONS:
@@ -239,7 +243,8 @@ def _result_entries(by_outcome: dict[str, list[Element]]) -> dict[str, Any]:
             entries[name] = [element.value for element in group]
     worst = sorted(stale, key=lambda element: element.latency)[::-1]
     entries["worst-stale"] = [_stale_entry(element) for element in worst[:MAX_WORST_STALE]]
-    entries |= {"duplicated-count": 0, "duplicated": {}}  # Jepsen's checker never detects any
+    # Jepsen's checker has these entries but never detects a duplicate, so they are always empty.
+    entries |= {"duplicated-count": 0, "duplicated": {}}
     for name in ("stable", "lost"):
         if by_outcome[name]:
             entries[f"{name}-latencies"] = _latency_quantiles(by_outcome[name])

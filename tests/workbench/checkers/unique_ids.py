@@ -1,8 +1,8 @@
 """Checks that no two `generate` operations return the same ID (jepsen.checker/unique-ids).
 
 Only ok operations count. IDs are compared as in Clojure: 1, 1.0 and "1" are distinct, and two nulls
-are duplicates. Jepsen's checker also reports the range of the IDs, and crashes if they cannot be
-sorted, such as 1 and "a". The verdict is unknown in that case.
+are duplicates. Jepsen's checker also reports the lowest and the highest ID, and crashes if two IDs
+cannot be compared, such as 1 and "a". The verdict here is unknown in that case.
 """
 
 from __future__ import annotations

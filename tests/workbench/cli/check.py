@@ -57,9 +57,9 @@ this history is invalid:
     {:process 1, :type :ok, :f :read, :value 2}
 
 The workload is taken from the run's folder or inferred from the operations; see
-`./maelstrom test -w WORKLOAD --help` for those. With several registers or sets, use
-[key value] as the value, or give each operation a :key. Mark a counter's final reads
-with `:final? true`.
+`./maelstrom test -w WORKLOAD --help` for each workload's operations. With several
+registers or sets, use [key value] as the value, or give each operation a :key. Mark
+a counter's final reads with `:final? true`.
 """
 EPILOG = """\
 Prints the path, verdict and reason for each history, separated by tabs. The exit status
@@ -81,7 +81,8 @@ EXIT_STATUS = {True: 0, False: 1, None: 2}
 class CheckResult:
     """The result of checking one history."""
 
-    line: int | None  # 1-based; None if the file has only one history
+    # The history's line number in a file with one history per line; otherwise None.
+    line: int | None
     verdict: Verdict
     history: list[Op] = field(default_factory=list)
     notes: Sequence[str] = ()  # caveats about the verdict
@@ -142,7 +143,8 @@ def check_path(path: Path, workload: str = "", **overrides: Any) -> Iterator[Che
     """Checks each history in a file or a run's folder. A malformed history is unknown.
 
     `overrides` are fields of `Settings`. For a folder, the run's own workload takes precedence over
-    `workload`, and the verdicts in its results.edn that do not come from the history also count.
+    `workload`, and the verdict also reflects the other checks in the run's results.edn, such as
+    availability.
     """
     try:
         recordings = histories(path)
@@ -173,8 +175,9 @@ def _recorded_settings(recording: Recording) -> Settings:
     return Settings(
         consistency_models=consistency_models(models) if models else Settings.consistency_models,
         lenient="--lenient" in run_files.recorded_command(folder).split(),
-        # The clients in Jepsen's old etcd tests, whose logs are undated, fail a cas only on a
-        # mismatch. Elsewhere a failed cas just had no effect (knossos.history/complete).
+        # In Jepsen's old etcd tests, recognizable by their undated logs, a failed cas always means
+        # that the register held another value. In other histories it means only that the cas had no
+        # effect (knossos.history/complete).
         failed_cas=CAS_MISMATCH if recording.is_undated_log else CAS_NO_EFFECT,
     )
 
@@ -264,9 +267,9 @@ def _parser() -> Parser:
     add(
         "--failed-cas",
         choices=(CAS_NO_EFFECT, CAS_MISMATCH),
-        help="in lin-kv, what a failed cas without an error says about the register: nothing, or "
-        "that it held another value (default: mismatch for Jepsen's old undated logs, otherwise "
-        "nothing)",
+        help="in lin-kv, how to interpret a cas that failed without an error: 'mismatch' means "
+        "that the register held another value, and 'nothing' draws no conclusion (default: "
+        "mismatch for old Jepsen logs without timestamps, otherwise nothing)",
     )
     add("--lenient", action="store_true", default=None, help=LENIENT_HELP)
     add(

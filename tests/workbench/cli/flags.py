@@ -44,7 +44,10 @@ Number = TypeVar("Number", int, float)
 
 
 class Parser(argparse.ArgumentParser):
-    """Exits with status 255 on a usage error, because argparse's 2 means an unknown verdict."""
+    """A parser that exits with status 255 on a usage error.
+
+    argparse normally exits with status 2, but Maelstrom uses that for an unknown verdict.
+    """
 
     def error(self, message: str) -> NoReturn:
         self.print_usage(sys.stderr)
@@ -209,7 +212,7 @@ FLAGS = {  # by section of --help
         Flag(
             "--verbose",
             "print the results map and every operation; by default, operations are printed only "
-            f"in runs of up to {MAX_PRINTED_OPS}",
+            f"if the run has at most {MAX_PRINTED_OPS} of them",
             short="-v",
             is_extension=True,
             action="store_true",
@@ -339,10 +342,10 @@ FLAGS = {  # by section of --help
     "finding and debugging failures": [
         Flag(
             "--search",
-            "how long to search for a counterexample after the test; 0 also disables the search "
-            "during the test, which is necessary if all nodes write to the same file (default: "
-            "15 after an invalid run, or 10 with --simulate; after a valid run, 5 with "
-            "--simulate, otherwise none)",
+            "how long to search for a counterexample after the test. The default is 15 after an "
+            "invalid run and no search after a valid one; with --simulate, it is 10 and 5. "
+            "0 also disables the search that runs during the test; use it if your nodes write to "
+            "a fixed path, which the search's extra nodes would share",
             is_extension=True,
             type=non_negative,
             metavar="SECONDS",
@@ -398,7 +401,7 @@ FLAGS = {  # by section of --help
         Flag(
             "--max-clock-rate",
             "maximum factor by which --nemesis clock speeds up or slows down a clock (default: "
-            "%(default)s, which leases tolerate)",
+            "%(default)s, which is within the drift that raft.py's read leases tolerate)",
             is_extension=True,
             type=partial(non_negative, least=1, most=100),
             metavar="FACTOR",
@@ -592,7 +595,8 @@ def _notes(
         notes.append(f"using --concurrency {per_node}n, the default for {args.workload}")
     if "corrupt" in args.nemesis and node_count < 3:
         notes.append("--nemesis corrupt has no effect: it needs at least 3 nodes")
-    # Short flags and extensions such as --seed could well be the node's own.
+    # Point out test options that appear after --. Short flags and our extensions, such as --seed,
+    # are exempt, because the node may well have options with those names.
     long_flags = [arg.partition("=")[0] for arg in node_args if arg.startswith("--")]
     if misplaced := [name for name in long_flags if name in FLAG_BY_NAME.keys() - EXTENSION_FLAGS]:
         notes.append(f"passing {', '.join(misplaced)} to the nodes; test options go before --")

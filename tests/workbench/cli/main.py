@@ -37,7 +37,8 @@ def main(argv: Sequence[str]) -> int:
     except OSError as error:
         problem = error.strerror or str(error)
         return _fail(f"{error.filename}: {problem}" if error.filename else problem)
-    except Exception:  # Python's own exit status, 1, would mean an invalid test
+    # An uncaught exception would exit with status 1, which means that a test was invalid.
+    except Exception:
         traceback.print_exc()
         return _fail("internal error; this is a bug in the workbench, not in your node")
 

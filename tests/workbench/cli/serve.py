@@ -20,7 +20,8 @@ from workbench.report.html import page
 from workbench.store import run_files
 
 MAX_RUNS_LISTED = 500  # older runs can still be reached through their workload's folder
-# The last match in results.edn is the overall verdict. Parsing a large file would take a second.
+# The last match in results.edn is the overall verdict. A regex is used because parsing a large
+# results file would take about a second.
 VALID_ENTRY = re.compile(r":valid\? (true|false|:unknown)")
 LOOPBACK_ADDRESS = "127.0.0.1"
 # Checking the Host header defeats DNS rebinding, where another site's name resolves to localhost.
@@ -86,7 +87,8 @@ class Handler(SimpleHTTPRequestHandler):
         if path == Path(self.directory):
             return self._send(index_page(path))
         if path.name == page.FILE_NAME and not path.exists():
-            with suppress(OSError):  # not a run's folder; falls through to a 404
+            # If this is not a run's folder, no report is written and the request gets a 404.
+            with suppress(OSError):
                 page.write(path.parent)
         return super().send_head()
 

@@ -47,7 +47,8 @@ def nth_test(options: Options, index: int) -> Options:
     if index == 0:
         return options
     seed = options.seed + index
-    # The recorded command must reproduce just this test. The last occurrence of a flag wins.
+    # The recorded command must reproduce just this test. Appending the flags is enough, because the
+    # last occurrence of a flag wins.
     command = flags.add_flags(options.command, "--seed", str(seed), "--test-count", "1")
     return replace(options, seed=seed, command=command)
 
@@ -69,7 +70,7 @@ def _run(options: Options) -> int:
         if options.schedule:
             flags.usage_error(f"--operations has a value that is invalid for {options.workload}")
         raise
-    # Save before explaining, so that a crash there cannot lose the history.
+    # Save the run first, so that a crash in `explain` cannot lose the history.
     disk_error = _save(record, verdict.files)
     findings = explain(record)
 

@@ -174,7 +174,11 @@ class Finding:
 
 
 def merge_findings(findings: Iterable[Finding]) -> list[Finding]:
-    """Merges findings with the same code, severity, case and type into the first, adding counts."""
+    """Merges findings of the same kind, by keeping the first one and summing the counts.
+
+    Findings are of the same kind if they have the same code and severity, and the same "case" and
+    "type" in their details.
+    """
     by_kind: dict[tuple[Any, ...], Finding] = {}
     for finding in findings:
         details = finding.details

@@ -55,7 +55,7 @@ class Options(Settings):
     time_limit: float = 60
     rate: float = 5
     seed: int
-    schedule: str = ""  # --operations; replaces the generated operations
+    schedule: str = ""  # operations to run instead of random ones (--operations)
     simulate: bool = False
     constants: tuple[tuple[str, float], ...] = ()  # module constants to override in a simulation
 

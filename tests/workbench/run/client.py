@@ -93,7 +93,7 @@ class NetworkClient:
 
 
 class InitClient(NetworkClient):
-    """A client for the init request. It disconnects on the reply, so a second one is detected."""
+    """A client that sends init. It disconnects after the reply, to detect duplicate replies."""
 
     def _receive(self, message: Message) -> None:
         super()._receive(message)

@@ -108,7 +108,7 @@ class Cluster:
         self._observer.on_kill(node_id)
 
     def pause(self, node_id: str) -> bool:
-        """Pauses a node and returns True. Does nothing and returns False if it is still starting."""
+        """Pauses a node, unless it is still starting. Returns whether it was paused."""
         if node_id in self.starting:
             return False
         self._validator.ever_paused.add(node_id)

@@ -102,7 +102,7 @@ class Recording:
 
     @property
     def is_truncated(self) -> bool:
-        """Whether this is EDN or JSON that ends in the middle of an event. `ops` skips that event."""
+        """Whether this is EDN or JSON that ends mid-event. `ops` skips the unfinished event."""
         last = self.text.rstrip().rpartition("\n")[2]
         return bool(EDN_START.match(self.text)) and last.count("{") > last.count("}")
 

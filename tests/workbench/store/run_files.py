@@ -28,7 +28,8 @@ RESULTS_FILE = "results.edn"
 METADATA_FILE = "metadata.json"
 JOURNAL_FILE = "messages.jsonl"
 LOG_FILE = "jepsen.log"
-COUNTEREXAMPLE_FOLDER = "counterexample"  # inside a run's folder; itself a run's folder
+# The subfolder of a run that holds its counterexample, in the same layout as any other run.
+COUNTEREXAMPLE_FOLDER = "counterexample"
 COMMAND_PREFIX = "; command: "  # starts the first line of results.edn
 FINDING_TAG = "#finding"  # marks a Finding in metadata.json
 # Maps the keys in messages.jsonl, other than "body", to attributes of Envelope.
@@ -102,7 +103,7 @@ def drawings(folder: Path) -> list[Path]:
 
 
 def wants_report() -> bool:
-    """Returns False if MAELSTROM_REPORT=no disables report.html and the files that it needs."""
+    """Returns whether to write report.html and its inputs. MAELSTROM_REPORT=no disables them."""
     return os.environ.get("MAELSTROM_REPORT") != "no"
 
 
@@ -111,7 +112,8 @@ def write(path: Path, text: str) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     try:
         path.write_text(text, encoding="utf-8", errors="replace")
-    except OSError as error:  # write errors, such as a full disk, have no filename
+    # An error during the write, such as a full disk, has no filename, so add it.
+    except OSError as error:
         raise OSError(error.errno, error.strerror, str(path)) from error
 
 
@@ -218,7 +220,7 @@ def _parse_journal_line(line: str) -> Envelope:
     return Envelope(**fields, body=body if is_whole else json.loads(body), is_whole=is_whole)
 
 
-# The command that produced a run, which may have been the real Maelstrom's
+# Recovering the command line of a run, whether the workbench or the real Maelstrom ran it
 
 
 def recorded_command(folder: Path) -> str:

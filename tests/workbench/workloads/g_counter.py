@@ -19,7 +19,7 @@ from workbench.workloads.pn_counter import PnCounter
 
 
 class GCounter(PnCounter):
-    """Filters out pn-counter's negative adds, so about two thirds of the operations are reads."""
+    """Generates pn-counter's operations without the negative adds, so about 2/3 are reads."""
 
     name = "g-counter"
 

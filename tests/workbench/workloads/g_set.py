@@ -47,11 +47,12 @@ class SetWorkload(Workload):
         return "read", None
 
     async def finish(self, threads: Sequence[Perform]) -> None:
-        """Runs the final reads concurrently, and repeats them if their order hides a loss.
+        """Runs the final reads, and repeats them if the checker would overlook a lost element.
 
-        The checker considers an element lost only if the last read lacks it. Maelstrom leaves that
-        order to chance, so a node that is missing elements may pass. If the last read is complete
-        but another is not, the threads read again one by one, ending with the smallest set.
+        The checker considers an element lost only if the very last read lacks it. Maelstrom leaves
+        the order of the final reads to chance, so a node that is missing elements may pass. Here,
+        if the last read has all elements but another read does not, the threads read again one by
+        one, and the thread that saw the fewest elements goes last.
         """
         reads = await asyncio.gather(*[perform("read", None, FINAL) for perform in threads])
         results = [

@@ -60,7 +60,8 @@ from workbench.workloads.workload import (
 
 Offsets = dict[str, int]  # by key
 ASSIGN_PROBABILITY = 1 / 64
-CATCH_UP_PROBABILITY = 1 / 3  # that an assign includes all keys with unpolled messages
+# The probability that an assign also includes all keys that have unpolled messages.
+CATCH_UP_PROBABILITY = 1 / 3
 MEAN_CRASH_INTERVAL_SECONDS = 30  # per thread
 MAX_FINAL_POLL_INTERVAL_SECONDS = 0.4
 SEND, POLL = Keyword("send"), Keyword("poll")
@@ -92,7 +93,7 @@ class Kafka(Workload):
 
     @classmethod
     def supports(cls, f: str) -> bool:
-        """Also accepts two operations that occur only in Jepsen's own Kafka histories."""
+        """Also accepts subscribe and txn, which occur only in Jepsen's own Kafka histories."""
         return super().supports(f) or f in ("subscribe", "txn")
 
     @classmethod
@@ -135,7 +136,8 @@ class Kafka(Workload):
         """Selects the keys to poll. In the final phase, also seeks to the start of each log."""
         if self._is_final_phase:
             client.state = {}
-        else:  # like Maelstrom's client, validate the committed offsets but do not use them
+        # Like Maelstrom's client, fetch and validate the committed offsets but do not use them.
+        else:
             reply = await client.call("list_committed_offsets", {"keys": keys}, "offsets")
             for key in expect_object(reply, "offsets"):
                 expect_integer(reply["offsets"], key)

@@ -34,7 +34,9 @@ from workbench.model.protocol import Client
 from workbench.model.verdict import Verdict
 from workbench.workloads.workload import Invocation, Worker, Workload
 
-PROCESS_LIMIT = 20  # processes per key; more would make the key too expensive to check
+# A key is replaced once more processes than this have used it. Each extra process stands for an
+# operation with an unknown outcome, and those make a key expensive to check.
+PROCESS_LIMIT = 20
 VALUE_COUNT = 5
 
 
@@ -63,9 +65,10 @@ class LinKv(Workload):
     def next_invocation(
         self, free: Sequence[Worker], workers: Sequence[Worker], now: float
     ) -> Invocation | None:
-        # Alternate between reads and updates, so that a lost update is observed before it is
-        # overwritten. Operations that start at the same time are of the same kind. If all workers
-        # of that kind are busy, the other kind does not take over their share of the rate.
+        # Alternate between reads and updates, so that a read can notice a lost update before the
+        # next update hides it. Operations that start at the same time are of the same kind. If all
+        # workers for that kind are busy, the operation is skipped rather than replaced by the other
+        # kind.
         if now != self._last_time:
             self._is_read, self._last_time = not self._is_read, now
         candidates = [worker for worker in free if self._is_reader(worker) == self._is_read]

@@ -18,8 +18,9 @@ MicroOp = tuple[str, int, int | None]  # f, key and value; the value of a read i
 class MicroOpGenerator:
     """Generates an even mix of reads and writes (elle.txn/wr-txns).
 
-    A few keys are active at a time, and each is twice as likely as the one before it. The values
-    written to a key are 1, 2, 3, ... After --max-writes-per-key of them, a new key replaces it.
+    A list of --key-count keys is in use at any time, and each is twice as likely to be chosen as
+    the one before it. The values written to a key are 1, 2, 3, and so on. After
+    --max-writes-per-key writes, the key is replaced by a new one.
     """
 
     def __init__(self, rng: random.Random, settings: Settings, write_f: str) -> None:
@@ -55,7 +56,7 @@ class TxnWorkload(Workload):
 
     reuses_clients = True
     write_f: ClassVar[str]
-    read_syntax: ClassVar[str]  # shown when a reply is malformed
+    read_syntax: ClassVar[str]  # the form of a read, for the diagnostic about a malformed reply
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         super().__init__(rng, settings)

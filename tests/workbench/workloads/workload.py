@@ -24,7 +24,10 @@ Perform = Callable[..., Awaitable[Op]]
 
 @dataclass
 class Worker:
-    """A client thread. As in Jepsen, it continues as a new process after an unknown outcome."""
+    """A client thread.
+
+    As in Jepsen, the thread gets a new process number after an operation with an unknown outcome.
+    """
 
     thread: int
     process: int
@@ -53,7 +56,7 @@ class Workload(ABC):
     name: ClassVar[str]  # the argument of -w
     # Operations without side effects. If one times out, it is recorded as :fail instead of :info.
     reads: ClassVar[frozenset[str]] = frozenset()
-    # Operations that need never succeed. Every other kind must succeed at least once per run.
+    # Kinds of operation that may fail every time. Any other kind must succeed at least once.
     may_all_fail: ClassVar[frozenset[str]] = frozenset()
     # The operation with which each thread ends the run, after the nodes have had time to recover.
     final_operation: ClassVar[str | None] = None
@@ -62,9 +65,10 @@ class Workload(ABC):
     reuses_clients: ClassVar[bool] = False
     catches_errors: ClassVar[bool] = True  # if False, even a definite error is recorded as :info
     timeout: ClassVar[float | None] = 5.0  # seconds; None derives it from --latency
-    threads_per_node: ClassVar[int] = 1  # --concurrency must be a multiple of this per node
-    is_linearizable: ClassVar[bool] = False  # reads must return the latest write
-    is_stateful: ClassVar[bool] = True  # nodes must remember earlier requests
+    # --concurrency must be a multiple of this times the node count
+    threads_per_node: ClassVar[int] = 1
+    is_linearizable: ClassVar[bool] = False  # whether reads must return the latest write
+    is_stateful: ClassVar[bool] = True  # whether nodes must remember earlier requests
     service: ClassVar[str] = ""  # the storage service that --help describes, if any
     legend: ClassVar[str] = ""  # printed below the table of operations in the summary
 

@@ -35,7 +35,9 @@ class Inference:
     anomalies: list[Finding]
     # The rest are anomalies that Elle misses, so they never decide the verdict.
     warnings: Sequence[Finding] = ()
-    garbage_reads: Sequence[Finding] = ()  # reported as reasons if the history is invalid anyway
+    # Reads of values that nobody wrote. If the history is invalid for another reason, they are
+    # reported as part of the explanation; otherwise they are warnings.
+    garbage_reads: Sequence[Finding] = ()
     stale_reads: Sequence[Finding] = ()  # reported only if the model requires real-time order
 
 
@@ -122,10 +124,11 @@ def _without_redundant(types: set[str]) -> list[str]:
 
 
 def _strongest_satisfied(anomalies: Anomalies, models: Sequence[str]) -> list[str]:
-    """Returns the strongest models below `models` that the history still satisfies.
+    """Returns the strongest models that are weaker than `models` and that the history meets.
 
-    Only models defined by cycles count, because Elle has no complete test for the others. A graph
-    with real-time edges has no process edges, so the models that need those were not tested.
+    Only models defined by cycles count, because Elle has no complete test for the others. If
+    `models` need real-time edges, the graph was built without process edges, so the strong-session
+    models were not tested and are left out.
     """
     missing_edges = PROCESS if _needs_realtime(forbidden_anomalies(models)) else 0
     tested = {model for model, edges in CYCLE_EDGES.items() if not edges & missing_edges}

@@ -14,7 +14,7 @@ from workbench.model.history import HistoryError, shorten
 
 class Model(NamedTuple):
     implies: str = ""  # the next weaker models, separated by spaces
-    forbids: str = ""  # the anomalies that it adds to theirs, separated by spaces
+    forbids: str = ""  # anomalies that it forbids beyond those models, separated by spaces
     adya: str = ""  # its name in Adya's hierarchy, if it has one
 
 

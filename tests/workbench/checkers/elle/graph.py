@@ -41,11 +41,12 @@ LABEL_NAMES = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "real
 ISOLATION_EDGES = {
     "read-uncommitted": WW,
     "read-committed": WW | WR,
-    "snapshot-isolation": WW | WR,  # see `_allows_rw`
+    "snapshot-isolation": WW | WR,  # plus non-adjacent rw edges; see `_allows_rw`
     "repeatable-read": WW | WR | RW,
     "serializable": WW | WR | RW,
 }
-# For each model that is defined by cycles, the edges that must not form one. Weaker models first.
+# Maps each model that is defined by cycles to the edge labels among which it forbids a cycle.
+# Weaker models come first.
 CYCLE_EDGES = {
     prefix + level: edges | ordering
     for prefix, ordering in {"": 0, "strong-session-": PROCESS, "strong-": REALTIME}.items()
@@ -70,7 +71,10 @@ class Graph:
     """A dependency graph. Each vertex is the history index of a transaction's completion."""
 
     def __init__(self, transactions: Iterable[Operation], precedence: Sequence[int]) -> None:
-        """An edge with several labels is reported under the one that is first in `precedence`."""
+        """Creates a graph without edges.
+
+        If an edge gets several labels, it is reported under whichever comes first in `precedence`.
+        """
         self.transactions = {txn.completion.index: txn for txn in transactions}
         self.precedence = (*precedence, PROCESS, REALTIME)
         self.edges: Edges = {vertex: {} for vertex in self.transactions}
@@ -120,7 +124,8 @@ class Graph:
                 for earlier in frontier:
                     self.link(earlier, vertices[op.index], REALTIME)
             elif op.type == "invoke" and frontier:
-                # Elle also links failed and incomplete transactions, though no cycle can use them.
+                # Elle's graph would have an edge to this failed or incomplete transaction. No cycle
+                # can use that edge, so only record that the graph is not empty.
                 self.is_empty = False
 
     def label(self, source: int, target: int) -> int:

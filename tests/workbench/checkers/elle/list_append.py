@@ -84,7 +84,8 @@ def _verify_unique_appends(history: TxnHistory) -> None:
 def _distinct_reads(history: TxnHistory) -> dict[Key, list[Elements]]:
     """Returns each key's distinct reads, shortest first (elle.list-append/sorted-values).
 
-    A key with one append and no reads counts as if that element had been read.
+    If a key has exactly one append and no reads, its version order is obvious, so it is treated as
+    if a read had returned that element.
     """
     appends: dict[Key, list[Value]] = defaultdict(list)
     distinct: dict[Key, dict[Elements, None]] = defaultdict(dict)
@@ -96,7 +97,8 @@ def _distinct_reads(history: TxnHistory) -> dict[Key, list[Elements]]:
                 distinct[mop.key][mop.value] = None
     reads = {key: [tuple(elements)] for key, elements in appends.items() if len(elements) == 1}
     for key, lists in distinct.items():
-        # Reads of equal length contradict each other. Elle breaks the tie by hash order.
+        # Two different reads of the same length contradict each other. To pick the same one as
+        # Elle, break the tie by hash order.
         has_ties = len(set(map(len, lists))) < len(lists)
         reads[key] = sorted(clojure.in_bifurcan_order(lists) if has_ties else lists, key=len)
     return reads
@@ -106,7 +108,7 @@ def _garbage_read(history: TxnHistory, orders: VersionOrders) -> Finding | None:
     """Finds an element in a version order that no transaction appended.
 
     Such a history cannot be checked, because the order of the other appends is uncertain. Elle
-    fails an assertion (elle.list-append/dirty-update-cases).
+    itself crashes on it with a failed assertion (elle.list-append/dirty-update-cases).
     """
     appended = writer_index(history.events)
     for key, order in orders.items():
@@ -142,8 +144,9 @@ def _versions(history: TxnHistory, orders: VersionOrders) -> Versions:
 def _internal(txn: Txn) -> Iterator[Finding]:
     """Yields the first read that contradicts the transaction's earlier reads and appends.
 
-    After a read of a key its whole list is known. Before that, only the appended suffix is. As in
-    Elle, a read of nil does not constrain the next read unless an append comes between them.
+    Once the transaction has read a key, it knows the whole list. Before that, it knows only the
+    suffix that it appended. As in Elle, a read of nil does not constrain the next read unless an
+    append comes between them.
     """
     known: dict[Key, Elements | None] = {}
     keys_read: set[Key] = set()
@@ -193,10 +196,13 @@ def _incompatible_orders(reads: dict[Key, list[Elements]]) -> Iterator[Finding]:
 
 
 def _dirty_updates(history: TxnHistory, orders: VersionOrders) -> Iterator[Finding]:
-    """Yields each committed append that follows a failed one, ignoring unknown outcomes between."""
+    """Yields a finding for each committed append that follows a failed append in a list.
+
+    Appends with an unknown outcome may lie between the two.
+    """
     writers = writer_index([*history.possible, *history.failed])
     for key, order in orders.items():
-        aborted: list[Value] = []  # since the last committed append
+        aborted: list[Value] = []  # failed appends since the last committed one
         for element in order:
             writer = writers.get((key, element))
             if writer and writer.op.type == "fail":

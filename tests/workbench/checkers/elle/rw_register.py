@@ -44,13 +44,14 @@ from workbench.model.finding import Finding
 from workbench.model.history import HistoryError, Op, show
 from workbench.model.verdict import Verdict, reason, type_change, warning
 
-Update = tuple[Key, Value, Value]  # a transaction read the first value, then wrote the second
+Update = tuple[Key, Value, Value]  # (key, value read, value then written by the same transaction)
 
 
 def check(ops: Sequence[Op], models: Sequence[str]) -> Verdict:
     """Checks a txn-rw-register history against the given consistency models.
 
-    A history without dependencies is invalid (maelstrom.workload.txn-rw-register/checker).
+    As in Maelstrom, a history in which no transaction depends on another is invalid
+    (maelstrom.workload.txn-rw-register/checker).
     """
     return check_transactions(ops, _infer, models, empty_graph_is_invalid=True)
 
@@ -63,7 +64,9 @@ def _infer(ops: Sequence[Op]) -> Inference:
         raise HistoryError(f"keys must all have the same type, but the history has {examples}")
     versions, updates = _versions(history), list(_updates(history))
     cyclic = list(_cyclic_versions(updates))
-    if not cyclic:  # otherwise Elle stops assuming that writes follow reads, for all keys
+    # Order versions by assuming that writes follow reads. If that gives a cycle for any key, Elle
+    # drops the assumption for all keys, and so do we.
+    if not cyclic:
         for update in updates:
             versions.order(*update)
     internal = (finding for txn in history.oks for finding in _internal(txn))
@@ -90,7 +93,10 @@ def _external_writes(txn: Txn) -> dict[Key, Value]:
 
 
 def _versions(history: TxnHistory) -> Versions:
-    """Indexes the versions, ordering each after nil. Raises HistoryError for ambiguous reads."""
+    """Records who wrote and read each version, and orders every version after the initial nil.
+
+    Raises HistoryError if a value that was read has several writers.
+    """
     versions = Versions()
     for txn in history.possible:
         for key, value in (*_external_writes(txn).items(), *_external_reads(txn).items()):
@@ -145,7 +151,8 @@ def _internal(txn: Txn) -> Iterator[Finding]:
 
 def _garbage_reads(history: TxnHistory) -> Iterator[Finding]:
     """Yields a warning for each external read of a value that no other transaction wrote."""
-    writers: dict[tuple[Key, Value], set[int]] = defaultdict(set)  # invocation indices
+    # The invocation indices of the transactions that wrote each value.
+    writers: dict[tuple[Key, Value], set[int]] = defaultdict(set)
     for txn in history.events:
         for mop in txn.writes:
             writers[mop.key, mop.value].add(txn.invocation.index)
@@ -177,7 +184,7 @@ def _stale_reads(history: TxnHistory) -> Iterator[Finding]:
         for key, value in _external_writes(txn).items():
             writers[key].append(txn)
             sources[key, value] = txn
-    # newest[key][i] is the last to be invoked among the first i + 1 writers to complete.
+    # Of the first i + 1 writers of a key to complete, newest[key][i] is the one invoked last.
     invoked_later = partial(max, key=lambda txn: txn.invocation.index)
     newest = {key: list(accumulate(txns, invoked_later)) for key, txns in writers.items()}
     for txn in history.oks:
@@ -193,7 +200,7 @@ def _stale_reads(history: TxnHistory) -> Iterator[Finding]:
 
 def _always_nil(history: TxnHistory) -> Iterator[Finding]:
     """Yields a warning if every read returned nil, even after a write had been acknowledged."""
-    first_writes: dict[Key, int] = {}  # completion indices
+    first_writes: dict[Key, int] = {}  # the index at which each key's first write completed
     reads_after_write = 0
     for txn in history.oks:
         reads = _external_reads(txn)

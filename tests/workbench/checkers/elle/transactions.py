@@ -29,7 +29,7 @@ from workbench.model.history import (
 )
 from workbench.model.verdict import reason
 
-# Keys and values are EDN identities, so they are hashable.
+# Keys and values have been converted by `edn.identity`, which makes them hashable.
 Key = Any
 Value = Any
 
@@ -52,7 +52,7 @@ class Txn:
     """A transaction's invocation or completion, with its micro-ops parsed."""
 
     op: Op
-    invocation: Op  # `op` itself if that is an invocation
+    invocation: Op  # for an invocation, the same event as `op`
     mops: tuple[MicroOp, ...]
 
     @property
@@ -79,7 +79,8 @@ class TxnHistory:
         completed = {invocation.index for invocation in invocations.values()}
         for op in events:
             invocation = invocations.get(op.index, op)
-            # In a Jepsen log, an error may take the place of the transaction.
+            # In a Jepsen log, a failed completion may have an error as its value. If so, take the
+            # micro-ops from the invocation.
             lacks_value = op.type in ("fail", "info") and not isinstance(op.value, list)
             txn = Txn(op, invocation, tuple(_parse(invocation if lacks_value else op, write_f)))
             self.events.append(txn)
@@ -127,7 +128,8 @@ class Versions:
     def __init__(self) -> None:
         self.writers: dict[tuple[Key, Value], list[Txn]] = defaultdict(list)
         self.readers: dict[tuple[Key, Value], list[Txn]] = defaultdict(list)
-        self.unread: set[tuple[Key, Value]] = set()  # ordered last because no read observed them
+        # Versions that no read observed. They are assumed to follow all observed versions.
+        self.unread: set[tuple[Key, Value]] = set()
         self._successors: dict[tuple[Key, Value], dict[Value, None]] = defaultdict(dict)
 
     def order(self, key: Key, before: Value, after: Value) -> None:

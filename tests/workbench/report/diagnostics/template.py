@@ -9,7 +9,7 @@ A template can refer to a finding's details by name, and to these fields:
 | keys, values       | as EDN                                                        |
 | key                | "key 0", or "the register" if there is no key                 |
 | ops                | an `EventText` for each event                                 |
-| messages           | their bodies; empty unless the journal has kept all of them   |
+| messages           | the cited messages' bodies; empty if any is no longer stored  |
 
 Text in <angle brackets> is omitted if one of its fields is missing, None, False or empty.
 True prints as nothing, so `<{flag}text>` prints the text only if the flag is set. `FORMATS` lists
@@ -60,7 +60,7 @@ def case(evidence: str, hint: str = "", quote: str = "") -> Template:
 
 
 class EventText(NamedTuple):
-    """An event of the history, as templates see it. Times read "at 1.674 s"."""
+    """An event of the history, formatted for templates. Times have the form "at 1.674 s"."""
 
     client: str  # "c7", or "process 7" if the record has no client ids
     f: str

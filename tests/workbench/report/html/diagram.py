@@ -64,7 +64,7 @@ class LogLine(NamedTuple):
 
 
 class RowItem(NamedTuple):
-    """Something that needs a row. Events sort in the order in which they are drawn."""
+    """A send, a receipt or a log line. These sort in the order in which they are drawn."""
 
     time: int  # ns
     # A log line has no id, so it gets a value that sorts it between the right messages.

@@ -33,11 +33,13 @@ STYLE = PALETTE + (Path(__file__).parent / "page.css").read_text("utf-8")
 MAX_FINDINGS = 30
 MAX_EXPANDED_FINDINGS = 3
 MAX_FINDING_CHARS = 4_000
-MAX_DIAGRAMS = 10  # of findings, and of the checker's drawings
+MAX_DIAGRAMS = 10  # applies separately to message diagrams and to the checker's drawings
 MAX_LINKS_PER_FOLDER = 30
 MAX_ZOOMED_MESSAGES = 300  # with --from or --to
-MAX_MESSAGES_TO_WEIGH = 100_000  # a `Selection` of more would take too long
-CONTEXT_MESSAGES = 15  # shown before the first finding
+# With more messages than this, ranking them by relevance would take too long, so the report shows a
+# contiguous range instead.
+MAX_MESSAGES_TO_WEIGH = 100_000
+CONTEXT_MESSAGES = 15  # how many messages to show from before the first finding
 
 
 def write(folder: Path, start: float | None = None, end: float | None = None) -> Path:
@@ -63,7 +65,7 @@ def write_record(
         problem = next((headline(finding, record) for finding in reasons), "valid")
         explanation = _collapsed(f"Original test: {problem}", explanation)
     sections = [*_statistics(record, timeline), *_overview(record, timeline)]
-    # Unless a counterexample explains a failure, the messages are the best evidence.
+    # If a failed run has no counterexample, its messages are the best evidence, so they go first.
     position = 0 if record.valid is False and not counterexample else len(sections)
     sections.insert(position, _messages(record, timeline))
     parts = [
@@ -105,7 +107,8 @@ def _header(record: Record, findings: Sequence[Finding], title: str) -> Iterator
 def _counterexample(record: Record) -> Iterator[str]:
     folder = record.folder / run_files.COUNTEREXAMPLE_FOLDER
     trial = run_files.read_run(folder) if folder.exists() else None
-    if trial and not trial.unreadable_files:  # another version may have written it
+    # Skip a counterexample that cannot be read, such as one from another workbench version.
+    if trial and not trial.unreadable_files:
         yield tag("h2", "Counterexample")
         yield tag("p", escape(summary.describe_failure(trial)), class_="multiline")
         yield diagram.failure_diagram(trial)
