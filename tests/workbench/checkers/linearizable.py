@@ -69,7 +69,7 @@ class Evidence(IntEnum):
     """Which completions count as observations of the register. Each level includes the previous."""
 
     KNOSSOS = 0  # only ok operations, except for reads of nil
-    NOT_FOUND = 1  # x
+    NOT_FOUND = 1  # also error 20 (key-does-not-exist)
     ALL = 2  # also error 22 (precondition-failed) and reads of nil
 
 

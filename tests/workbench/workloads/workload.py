@@ -65,7 +65,7 @@ class Workload(ABC):
     reuses_clients: ClassVar[bool] = False
     catches_errors: ClassVar[bool] = True  # if False, even a definite error is recorded as :info
     timeout: ClassVar[float | None] = 5.0  # seconds; None derives it from --latency
-    # --concurrency must be a multiple of this times the node count
+    # --concurrency must be a multiple of this number times the node count.
     threads_per_node: ClassVar[int] = 1
     is_linearizable: ClassVar[bool] = False  # whether reads must return the latest write
     is_stateful: ClassVar[bool] = True  # whether nodes must remember earlier requests
