@@ -14,7 +14,7 @@ from workbench.model import edn
 from workbench.model.edn import Keyword
 
 MAX_START_SECONDS = 10_000
-# Times are rounded to 0.1 ms, which is too little to matter next to the delay of a message.
+# Times are written with a precision of 0.1 ms, which is finer than the delay of any message.
 TIME_DECIMALS = 4
 
 

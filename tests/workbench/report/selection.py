@@ -39,8 +39,8 @@ MIN_SIMILAR_TO_FOLD = 10
 # How much a message's type adds to its weight, where containing a key or value of the anomaly adds
 # 1. Both amounts are divided by how often the type, key or value occurs.
 TYPE_WEIGHT = 0.3
-# In a trace that has to be shortened, lines below this fraction of the highest weight are omitted
-# even if there is room for them.
+# When a trace has to be shortened, lines whose weight is below this fraction of the most relevant
+# ordinary message's weight are omitted, even if there is room for them.
 MIN_RELATIVE_WEIGHT = 0.1
 
 

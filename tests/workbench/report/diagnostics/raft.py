@@ -43,7 +43,7 @@ TEMPLATES: dict[Code, Template] = {
                 "Leader Completeness violated (Raft §5.4)",
                 "committed {entry:entry} is missing from the log of {node}, the leader of term "
                 "{term}",
-                "{nodes[1]} had told {nodes[2]} that the entry was committed, but {node} has "
+                "{nodes[1]} had reported the entry as committed to {nodes[2]}, but {node} has "
                 "{other_entry:entry} instead. Keep acknowledged entries, and vote only for a "
                 "candidate whose log is at least as up to date as your own.",
             ),
