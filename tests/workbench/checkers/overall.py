@@ -59,9 +59,9 @@ def qualify(verdict: Verdict, completions: Sequence[Op], lacks_final_reads: bool
 def run_verdict(
     record: Record, verdict: Verdict, may_all_fail: Collection[str], stopped_early: bool
 ) -> Verdict:
-    """Combines the workload's `verdict` with the other parts. See `stats` for `may_all_fail`.
+    """Returns the verdict of a run: the workload's `verdict` combined with the other checks.
 
-    If the run or its analysis was interrupted, the verdict is at best unknown.
+    `may_all_fail` names the kinds of operation that are not required to succeed even once.
     """
     events, options, metadata = client_events(record.history), record.options, record.metadata
     parts: Results = {

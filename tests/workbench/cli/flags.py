@@ -110,7 +110,10 @@ def _availability(text: str) -> float:
 
 
 def consistency_models(text: str) -> tuple[str, ...]:
-    """Splits at " , ". Maelstrom does too, so it reads "a,b" as one unknown model."""
+    """Splits a list of models at " , " (a comma with a space on each side).
+
+    This matches Maelstrom, which treats "a,b" as a single, unknown model.
+    """
     return tuple(text.split(" , "))
 
 

@@ -82,7 +82,10 @@ class Operation:
 
     @property
     def end_index(self) -> int | None:
-        """The index of the completion. None for "info", which may still take effect later."""
+        """The index of the completion, or None if the outcome is unknown ("info").
+
+        Such an operation has no end, because it may still take effect at any later time.
+        """
         return None if self.type == "info" else self.completion.index
 
     @property

@@ -76,7 +76,7 @@ class ProtocolViolation(RunFailure):
 
 
 class Aborted(RunFailure):
-    """The run cannot continue, for example because a node exited. It is marked invalid."""
+    """Stops a run that cannot continue, such as after a node exits, and makes it invalid."""
 
 
 class Client(Protocol):

@@ -95,7 +95,8 @@ def check_run(record: Record) -> Verdict:
     options, metadata = record.options, record.metadata
     if options.strict and not metadata.violation:
         _check_raft_invariants(record)
-    stopped_early = bool(metadata.early_end)  # an interrupted analysis changes this metadata
+    # Read this now, because an interruption during the analysis below also sets `early_end`.
+    stopped_early = bool(metadata.early_end)
     try:
         with clock.interruptible():
             verdict = check_history(options.workload, record.history, options, stopped_early)
@@ -110,7 +111,10 @@ def check_run(record: Record) -> Verdict:
 
 
 def _check_raft_invariants(record: Record) -> None:
-    """Records the first violation, if any. A bug in that checker aborts the test."""
+    """Records the first violation of a Raft invariant, if any.
+
+    If the Raft checker itself raises an exception, the test is recorded as aborted.
+    """
     metadata = record.metadata
     try:
         findings = raft.check(record, workload_of(record.options).is_linearizable)
