@@ -99,7 +99,7 @@ def crash_is_avoided(row: dict[str, str], ops: list[Op]) -> bool:
 
     That is the case if operations were still in progress, or a kafka poll returned an empty list.
     """
-    is_truncated = len([*completed_operations(client_events(ops))]) < sum(
+    is_truncated = len([*completed_operations(ops)]) < sum(
         op.type == "invoke" for op in client_events(ops)
     )
     return is_truncated or row["error"] == "IndexOutOfBoundsException"

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from workbench.model.history import Op, client_events, completed_operations
+from workbench.model.history import Op, completed_operations
 from workbench.model.verdict import Verdict, get_in, reason
 
 
 def check(ops: Sequence[Op]) -> Verdict:
     """Checks an echo history."""
-    operations = list(completed_operations(client_events(ops)))
+    operations = list(completed_operations(ops))
     errors, findings = [], []
     for operation in operations:
         completion = operation.completion

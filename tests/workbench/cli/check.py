@@ -90,7 +90,7 @@ class CheckResult:
     def to_text(self, path: Path) -> str:
         """Formats the result as a tab-separated line, followed by indented details."""
         if self.verdict.valid:
-            size = len(operations(client_events(self.history)))
+            size = len(operations(self.history))
             headline = "1 operation" if size == 1 else f"{size:,} operations"
         else:
             headline = "\n".join(self._render(self.verdict.reasons))
@@ -189,8 +189,7 @@ def _check(
     workload = workload or _infer_workload(ops)
     if workload not in WORKLOADS:
         raise HistoryError(f"unsupported workload {workload}")
-    # Raises HistoryError unless invocations and completions match up.
-    operations(client_events(ops))
+    operations(ops)  # raises HistoryError unless invocations and completions match up
     verdict = check_history(workload, ops, settings, stopped_early)
     if verdict.valid and recording.is_truncated:
         verdict = _uncheckable("its last event is truncated")

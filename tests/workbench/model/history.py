@@ -164,12 +164,12 @@ def completed_operations(
 
 
 def operations(ops: Iterable[Op], until: int = 0) -> list[Operation]:
-    """Combines invocations with their completions, in invocation order.
+    """Returns all of the clients' operations, in order of invocation.
 
     An operation that never completed becomes an `info` operation that ends at time `until`. Raises
     HistoryError for a completion without an invocation, or a cas whose value is not a pair.
     """
-    events = list(ops)
+    events = client_events(ops)
     completed = {each.invocation.index: each for each in completed_operations(events)}
     result = [
         completed.get(op.index) or Operation(op, Op(op.process, "info", op.f, None, until, 0))

@@ -11,7 +11,7 @@ from workbench.clock import milliseconds
 from workbench.explain.node_bugs import isolated_nodes
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
-from workbench.model.history import OUTCOMES, Operation, client_events, operations, outcome
+from workbench.model.history import OUTCOMES, Operation, operations, outcome
 from workbench.model.record import Record
 from workbench.model.verdict import Results
 from workbench.report import witness
@@ -42,7 +42,7 @@ def summary(record: Record) -> list[str]:
     """Returns the table of operations and the lines below it, or [] if none completed."""
     if not record.operation_count:
         return []
-    ops = operations(client_events(record.history))
+    ops = operations(record.history)
     rows = table(ops)
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [

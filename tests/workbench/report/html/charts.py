@@ -21,7 +21,6 @@ from workbench.model.history import (
     OUTCOMES,
     Op,
     Operation,
-    client_events,
     operations,
     outcome,
     shorten,
@@ -70,7 +69,7 @@ class Timeline:
         self.end = run_end if end is None else int(end * SECOND)
         self.errors: dict[str, str] = {}  # by file name
         try:
-            self.operations = self._visible(operations(client_events(record.history), run_end))
+            self.operations = self._visible(operations(record.history, run_end))
         except ValueError as error:
             self.operations, self.errors["history.edn"] = [], str(error)
         self.faults = self._visible(_faults(record.history, run_end))
