@@ -162,6 +162,22 @@ FINDINGS = [
     ),
     example("missed-rate", rate=100.0, reached=12.5, timeouts=3),
     example("zero-rate"),
+    example("no-majority", duration=4 * SECOND, time_limit=5.0, kinds=["majorities-ring"]),
+    example("silent-nodes"),
+    example("unanswered-request", 0, 1, 2, case="delivered", client="c1", type="echo"),
+    example("unanswered-request", 0, case="undelivered", client="c1", type="echo"),
+    example("unanswered-request", 0, 5, case="late", client="c1", type="echo"),
+    example("duplicate-reply", client="c1", first=ECHO_OK, second=ECHO_OK),
+    example("contradictory-replies", client="c1", first=ECHO_OK, second=BODIES[6]),
+    bad_reply("no-type", "init", '{"InitOk": {"in_reply_to": 1}}', expected=INIT_OK),
+    example("raft-checked", checked=["election-safety", "log-matching"], until=10**9),
+    example(
+        "raft-unchecked",
+        case="missing-reply-field",
+        type="append",
+        field="success",
+        skipped=["no-truncation"],
+    ),
 ]
 
 
@@ -171,9 +187,9 @@ def examples() -> Iterator[tuple[Finding, Record]]:
         for each in group:
             record = record_of(anomalies.history(each.text), has_clients=workload == "lin-kv")
             yield find(each.check(workload).findings, each.code, **each.fields), record
-    for *_, exchange in [*raft_messages.VIOLATIONS, *raft_messages.UNKNOWN_FORMATS]:
+    for *_, exchange in [*raft_messages.VIOLATIONS, *raft_messages.AMBIGUITIES]:
         record = raft_messages.recorded(*exchange)
-        yield next(raft.check(record)), record
-    journal = Journal(Envelope(id, "", "", 0, "", body) for id, body in enumerate(BODIES))
+        yield [*raft.check(record)][-1], record
+    journal = Journal(Envelope(id, "c1", "n0", 0, "", body) for id, body in enumerate(BODIES))
     for finding in [*(protocol.validate(line) for line, *_ in protocol.LINES), *FINDINGS]:
         yield finding, Record(OPTIONS, Path(), journal=journal)

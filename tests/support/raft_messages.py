@@ -69,7 +69,11 @@ RESTART: Message = "", "n2", {}  # a pseudo-message: n2 is killed and restarted
 
 
 # Harmless messages that ensure every run contains all four message types.
-PADDING = [vote("n9", "n8", 0), append("n8", 0), ack("n9", "n8", 0)]
+PADDING = [
+    vote("n0", "n2", 0, vote_granted=False),
+    append("n2", 0, dest="n0"),
+    ack("n0", "n2", 0, in_reply_to=None),
+]
 
 
 def recorded(*exchange: Message) -> Record:
@@ -90,8 +94,7 @@ def recorded(*exchange: Message) -> Record:
         what = body["type"], json.dumps(body), [(2 * time + 1) * STEP]
         more = body.get("msg_id"), body.get("in_reply_to")
         messages.append(Envelope(len(messages), src, dest, 2 * time * STEP, *what, *more))
-    nodes = "5" if any(src == "n4" for src, *_ in exchange) else "3"
-    args = ["--bin", str(ROOT / "raft.py"), "--node-count", nodes]
+    args = ["--bin", str(ROOT / "raft.py"), "--node-count", "5"]
     return Record(flags.parse(args), Path(), history, Journal(messages))
 
 
@@ -104,6 +107,7 @@ FIRST_TERM = [
 ]
 SECOND_TERM = [campaign("n0", 2, (1, 2)), vote("n2", "n0", 2), append("n0", 2, (1, 2), (2,))]
 CLIENT_WRITE: Message = "c9", "n1", WRITE
+REPLICATED_WRITE = [("c9", "n0", WRITE), append("n0", 2, (2, 3), (2,)), ack("n2", "n0", 2)]
 CLIENT_READ: Message = "c8", "n1", {"type": "read", "key": 1, "msg_id": 6}
 READ_OK: Message = "n1", "c8", {"type": "read_ok", "value": 2, "in_reply_to": 6}
 REJECTED = [append("n1", 1, (1, 2), (1,)), ack("n2", "n1", 1, success=False)]
@@ -144,8 +148,8 @@ VIOLATIONS: list[tuple[Code, dict[str, Any], list[Message]]] = [
         ],
     ),
     (
-        "vote-once",
-        {"case": "two-leaders", "nodes": ["n1", "n0"], "term": 1},
+        "election-safety",
+        {"nodes": ["n1", "n0"], "term": 1},
         [
             campaign("n1", 1),
             vote("n2", "n1", 1),
@@ -155,7 +159,7 @@ VIOLATIONS: list[tuple[Code, dict[str, Any], list[Message]]] = [
     ),
     (
         "majority-vote",
-        {"nodes": ["n0"], "term": 2, "votes": ["n0"], "others": ["n1"]},
+        {"nodes": ["n0"], "term": 2, "votes": ["n0"], "others": ["n1", "n2"]},
         [
             *FIRST_TERM,
             campaign("n0", 2, (1, 2)),
@@ -233,6 +237,17 @@ VIOLATIONS: list[tuple[Code, dict[str, Any], list[Message]]] = [
     ),
     (
         "commit-before-reply",
+        {"case": "minority", "holders": ["n1"]},
+        [  # n1 is the only candidate, and never sends the entry
+            *FIRST_TERM,
+            CLIENT_WRITE,
+            append("n1", 1, (1, 2)),
+            ack("n2", "n1", 1),
+            reply("n1", "write_ok"),
+        ],
+    ),
+    (
+        "commit-before-reply",
         {"case": "old-term", "entry": (1, 2)},
         [
             CLIENT_WRITE,
@@ -247,15 +262,16 @@ VIOLATIONS: list[tuple[Code, dict[str, Any], list[Message]]] = [
         ],
     ),
     (
-        "election-restriction",
-        {"case": "leader-completeness", "nodes": ["n0", "n1", "c9"], "entry": (1, 2)},
+        "leader-completeness",
+        {"nodes": ["n0", "n1", "c9"], "entry": (1, 2)},
         [
             CLIENT_WRITE,
-            *FIRST_TERM,
+            *FIRST_TERM[:-1],
+            ack("n2", "n1", 1, in_reply_to=None),
             reply("n1", "write_ok"),
             campaign("n0", 2),
-            vote("n4", "n0", 2),
-            append("n0", 2, entries=(2, 2), dest="n4"),
+            vote("n2", "n0", 2),
+            append("n0", 2, entries=(2, 2)),
         ],
     ),
     (
@@ -264,8 +280,7 @@ VIOLATIONS: list[tuple[Code, dict[str, Any], list[Message]]] = [
         [
             *FIRST_TERM,
             *SECOND_TERM,
-            ("c9", "n0", WRITE),
-            ack("n2", "n0", 2),
+            *REPLICATED_WRITE,
             reply("n0", "write_ok"),
             CLIENT_READ,
             READ_OK,
@@ -277,8 +292,7 @@ VIOLATIONS: list[tuple[Code, dict[str, Any], list[Message]]] = [
         [  # a later write does not hide the first
             *FIRST_TERM,
             *SECOND_TERM,
-            ("c9", "n0", WRITE),
-            ack("n2", "n0", 2),
+            *REPLICATED_WRITE,
             reply("n0", "write_ok"),
             CLIENT_READ,
             ("c7", "n0", WRITE),
@@ -329,21 +343,52 @@ VIOLATIONS: list[tuple[Code, dict[str, Any], list[Message]]] = [
 ]
 
 
-def altered(type: str, **fields: Any) -> list[Message]:
-    """Returns an exchange with two leaders, with `fields` added to the messages of one type."""
-    exchange = [*FIRST_TERM, append("n0", 1)]
-    return [
-        (src, to, body | fields if body["type"] == type else body) for src, to, body in exchange
-    ]
+def changed(message: Message, **fields: Any) -> Message:
+    src, dest, body = message
+    return src, dest, body | fields
 
 
-# The case and field of the finding, and messages that differ from the tutorial's.
-UNKNOWN_FORMATS: list[tuple[str, str, list[Message]]] = [
-    ("extra-field", "group", altered("append_entries", group=7)),
-    ("extra-field", "is_pre", altered("request_vote", is_pre=True)),
-    ("missing-field", "candidate_id", [("n1", "n2", {"type": "request_vote", "term": 1})]),
-    ("relayed", "", altered("append_entries", leader_id="n7")),
-    ("field-type", "prev_log_term", altered("append_entries", prev_log_term="")),
-    ("field-type", "entries", altered("append_entries", entries=7)),
-    ("unknown-type", "", [*FIRST_TERM, ("n1", "n2", {"type": "pre_vote", "term": 2})]),
+def renamed(message: Message, old: str, new: str) -> Message:
+    src, dest, body = message
+    return src, dest, {new if name == old else name: value for name, value in body.items()}
+
+
+# The case of the note, its other details, and messages that would otherwise be a violation
+AMBIGUITIES: list[tuple[str, dict[str, Any], list[Message]]] = [
+    (
+        "groups",
+        {"field": "g"},
+        [
+            changed(campaign("n1", 1), g=1),
+            vote("n2", "n1", 1),
+            changed(append("n1", 1), g=1),
+            changed(append("n0", 1), g=2),
+        ],
+    ),
+    (
+        "pre-votes",
+        {"field": "dry_run"},
+        [
+            changed(campaign("n1", 1), dry_run=True),
+            vote("n2", "n1", 1),
+            campaign("n0", 1),
+            vote("n2", "n0", 1),
+        ],
+    ),
+    (
+        "two-types",
+        {"type": "poll", "other_type": "request_vote"},
+        [
+            changed(campaign("n1", 1), type="poll", msg_id=0),
+            vote("n2", "n1", 1, in_reply_to=0),
+            campaign("n0", 1),
+            vote("n2", "n0", 1),
+        ],
+    ),
+    ("relayed", {"field": "leader_id"}, [*FIRST_TERM, changed(append("n0", 1), leader_id="n1")]),
+    (
+        "missing-field",
+        {"field": "last_log_term", "skipped": ["election-restriction"]},
+        [renamed(campaign("n1", 1), "last_log_term", "llt"), vote("n2", "n1", 1)],
+    ),
 ]

@@ -191,3 +191,24 @@ def test_cycle_is_saved_under_elles_file_names() -> None:
     record = record_of(history(text))
     assert '"<&>"' in file_text(files["elle/G1c.txt"], record)
     assert "&lt;&amp;&gt;" in file_text(files["elle/G1c/0.svg"], record)
+
+
+def test_an_empty_graph_is_not_reported_next_to_a_real_anomaly() -> None:
+    verdict = check_history("txn-rw-register", history(at_once("[[:w 1 1] [:r 1 nil]]")))
+    assert codes(verdict.reasons) == ["model-violated", "internal"]
+    assert verdict.reasons[0].details["types"] == ["internal"]
+
+
+@pytest.mark.parametrize(
+    ("failures", "source"),
+    [
+        (["write 6", "write 6"], 4),  # the latest one
+        (["cas [1 6] 11", "cas [2 6] 11"], 2),  # the register never held 2
+        (["cas [2 6] 11"], None),
+    ],
+)
+def test_a_failed_write_is_blamed_only_if_it_fits_the_history(
+    failures: list[str], source: int | None
+) -> None:
+    text = one_by_one("0 write 1") + "".join(map(failed, failures)) + one_by_one("2 read 6")
+    find(check_history("lin-kv", history(text)).findings, "non-linearizable", failed_write=source)

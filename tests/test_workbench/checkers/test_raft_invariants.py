@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 
 from support import ROOT
 from support.findings import codes, find, matches
+from support.raft_dialects import DIALECTS, translated, with_names
 from support.raft_messages import (
+    AMBIGUITIES,
     APPENDS_TO_N0,
     CLIENT_READ,
     CLIENT_WRITE,
     FIRST_TERM,
     READ_OK,
     REJECTED,
+    REPLICATED_WRITE,
     RESTART,
     SECOND_TERM,
     STEP,
-    UNKNOWN_FORMATS,
     VIOLATIONS,
     WRITE,
     Message,
@@ -33,10 +36,12 @@ from support.raft_messages import (
 from support.simulated import simulate
 from support.terminal import runnable
 from workbench.checkers.raft import check, progress
-from workbench.checkers.raft.messages import AppendEntries, parse
-from workbench.model.finding import Code
+from workbench.model.finding import Code, Finding, RaftSafetyCode
 from workbench.model.journal import Envelope
+from workbench.model.record import Record
 from workbench.run.runner import check_run
+
+TUTORIAL = ROOT / "tests/nodes/tutorial.py"
 
 
 @pytest.mark.parametrize(("code", "fields", "exchange"), VIOLATIONS)
@@ -44,21 +49,54 @@ def test_violation_is_reported(code: Code, fields: dict[str, Any], exchange: lis
     find(check(recorded(*exchange)), code, severity="warning", **fields)
 
 
-@pytest.mark.parametrize(("case", "field", "exchange"), UNKNOWN_FORMATS)
-def test_unfamiliar_messages_are_not_checked(
-    case: str, field: str, exchange: list[Message]
+@pytest.mark.parametrize(("case", "details", "exchange"), AMBIGUITIES)
+def test_ambiguous_messages_get_a_note_instead_of_a_violation(
+    case: str, details: dict[str, Any], exchange: list[Message]
 ) -> None:
-    (note,) = check(recorded(*exchange))
-    assert matches(note, "raft-unchecked", severity="note", case=case, field=field)
+    findings = [*check(recorded(*exchange))]
+    assert not warnings(findings)
+    assert codes(findings).count("raft-unchecked") == 1
+    find(findings, "raft-unchecked", case=case, **details)
 
 
-@pytest.mark.parametrize("program", ["raft.py", "tests/nodes/tutorial.py"])
-def test_our_own_rafts_are_recognized(program: str, tmp_path: Path) -> None:
-    """Guards against a change of message format that silently disables the invariant checks."""
-    run = simulate(tmp_path, ROOT / program, "-w lin-kv --node-count 3 --time-limit 6")
-    appends = [message for message in parse(run) if isinstance(message, AppendEntries)]
-    assert any(append.body["entries"] for append in appends)
-    assert all(len(append.terms) == 1 + len(append.body["entries"]) for append in appends)
+def test_an_unknown_name_disables_only_the_invariants_that_need_it() -> None:
+    dialect = with_names(lambda name: name.replace("prev_log_index", "after"))
+    findings = [*check(translated(recorded(*FIRST_TERM, append("n0", 1)), dialect))]
+    assert codes(findings) == ["election-safety", "raft-unchecked"]
+    assert matches(findings[1], "raft-unchecked", field="prev_log_index")
+
+
+def warnings(findings: Iterable[Finding]) -> list[Finding]:
+    return [finding for finding in findings if finding.severity == "warning"]
+
+
+def simulate_with_partitions(folder: Path, program: Path, seed: int = 1) -> Record:
+    load = "-w lin-kv --node-count 3 --concurrency 4n --rate 30 --time-limit 30 --latency 20"
+    return simulate(
+        folder, program, f"{load} --nemesis partition --nemesis-interval 4 --seed {seed}"
+    )
+
+
+def test_every_invariant_is_checked_in_every_dialect(tmp_path: Path) -> None:
+    run = simulate_with_partitions(tmp_path, TUTORIAL)
+    for name, dialect in DIALECTS.items():
+        (note,) = check(translated(run, dialect))
+        assert matches(note, "raft-checked", checked=[*get_args(RaftSafetyCode)]), name
+
+
+def test_the_invariants_are_checked_for_raft_py(tmp_path: Path) -> None:
+    """Guards against a change to our messages that silently disables the checks."""
+    (note,) = check(simulate_with_partitions(tmp_path, ROOT / "raft.py"))
+    # Checking for truncation requires acknowledgements with in_reply_to.
+    assert {*note.details["checked"]} == {*get_args(RaftSafetyCode)} - {"no-truncation"}
+
+
+def test_an_early_commit_is_found_in_every_dialect(tmp_path: Path) -> None:
+    source = TUTORIAL.read_text()
+    mutant = source.replace("index = median(", "index = max(")
+    run = simulate_with_partitions(tmp_path, runnable(tmp_path / "tutorial.py", mutant))
+    for name, dialect in DIALECTS.items():
+        assert codes(warnings(check(translated(run, dialect)))) == ["commit-before-reply"], name
 
 
 @pytest.mark.parametrize(
@@ -75,7 +113,7 @@ def test_the_invariants_are_checked_for_raft_py_under_all_faults(
     program = runnable(tmp_path / "raft.py", (ROOT / "raft.py").read_text().replace(rule, mutant))
     args = "-w lin-kv --node-count 3 --time-limit 20 --rate 20 --latency 5 --constants LOG_KEPT=0"
     run = simulate(tmp_path, program, f"{args} --nemesis corrupt,partition --nemesis-interval 1")
-    types = {message.envelope.type for message in parse(run)}
+    types = {message.type for message in run.messages}
     assert types >= {"probe", "forward", "append_entries_res", "request_vote_res"}
     assert any(finding.is_safety for finding in check(run)) == bool(mutant)
 
@@ -83,7 +121,7 @@ def test_the_invariants_are_checked_for_raft_py_under_all_faults(
 def test_bug_in_the_checker_aborts_a_strict_test(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    run = simulate(tmp_path, ROOT / "raft.py", "-w lin-kv --node-count 1 --time-limit 9 --strict")
+    run = simulate(tmp_path, ROOT / "raft.py", "-w lin-kv --node-count 3 --time-limit 9 --strict")
     check_run(run)
     assert run.valid
     monkeypatch.setattr(progress, "violations", lambda *args: 1 / 0)
@@ -250,8 +288,7 @@ LEGAL_EXCHANGES = {
     "a deposed leader hears from its successor in a custom message": [
         *FIRST_TERM,
         *SECOND_TERM,
-        ("c9", "n0", WRITE),
-        ack("n2", "n0", 2),
+        *REPLICATED_WRITE,
         reply("n0", "write_ok"),
         ("n0", "n1", {"type": "hello"}),
         CLIENT_READ,
@@ -260,8 +297,7 @@ LEGAL_EXCHANGES = {
     "a read is concurrent with the write": [
         *FIRST_TERM,
         *SECOND_TERM,
-        ("c9", "n0", WRITE),
-        ack("n2", "n0", 2),
+        *REPLICATED_WRITE,
         CLIENT_READ,
         reply("n0", "write_ok"),
         READ_OK,
@@ -276,8 +312,7 @@ LEGAL_EXCHANGES = {
     "a node learns of a write through a service": [
         *FIRST_TERM,
         *SECOND_TERM,
-        ("c9", "n0", WRITE),
-        ack("n2", "n0", 2),
+        *REPLICATED_WRITE,
         reply("n0", "write_ok"),
         ("n0", "lin-kv", {"type": "cas"}),
         CLIENT_READ,
@@ -333,9 +368,7 @@ LEGAL_EXCHANGES = {
 
 @pytest.mark.parametrize("name", LEGAL_EXCHANGES)
 def test_correct_raft_has_no_false_positives(name: str) -> None:
-    assert not [
-        finding for finding in check(recorded(*LEGAL_EXCHANGES[name])) if finding.severity != "note"
-    ]
+    assert not warnings(check(recorded(*LEGAL_EXCHANGES[name])))
 
 
 SNAPSHOT: list[Message] = [

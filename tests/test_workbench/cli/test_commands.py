@@ -78,8 +78,10 @@ def test_valid_run_exits_with_0_and_writes_its_files(folder: Path) -> None:
     files = {path.name for path in latest.iterdir()}
     assert files == {"history.edn", "history.txt", "jepsen.log", "node-logs", "results.edn"}
     written = (latest / "results.edn").read_text()
-    assert written.startswith(f"; command: {ROOT}/maelstrom test --bin ")
-    parts = ["timeline", "exceptions", "stats", "availability", "net", "workload", "valid?"]
+    # CI scripts grep for lines in the real Maelstrom's layout.
+    assert written.startswith("{:perf {") and written.endswith("\n :valid? true}\n")
+    assert "\n :workload {:valid? true,\n" in written
+    parts = ["perf", "timeline", "exceptions", "stats", "availability", "net", "workload", "valid?"]
     assert list(edn.loads(written)) == [*map(Keyword, parts)]
     assert [op.value for op in read_history(latest / "history.txt")] == [
         op.value for op in read_history(latest)
@@ -102,7 +104,9 @@ def test_jepsen_log_contains_the_output_and_the_results(folder: Path) -> None:
     _, out, _ = maelstrom(folder, *SHORT, "--node-count", "2")
     log = (folder / "store" / "latest" / "jepsen.log").read_text()
     assert re.search(r":servers\n? *{[^}]* :msgs-per-op \d", log) and ":servers" not in out
-    start, end = log.index("\n{:timeline "), log.index(" :valid? true}\n\n")
+    heading, command, log = log.split("\n", 2)
+    assert heading == "Command line:" and command.startswith(f"{ROOT}/maelstrom test --bin ")
+    start, end = log.index("\n{:perf "), log.index(" :valid? true}\n\n")
     assert log[:start] + log[end:].removeprefix(" :valid? true}\n") == out
 
 

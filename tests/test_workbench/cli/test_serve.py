@@ -17,7 +17,7 @@ HISTORY = """\
 {:type :ok, :f :read, :value 1, :time 2000000, :process 0, :index 1}
 """
 RUNS = {  # folder -> results.edn
-    "echo/20260101T000000.000Z": "; command: ./maelstrom test --rate '<b>'\n{:valid? true}",
+    "echo/20260101T000000.000Z": "{:valid? true}",
     "lin-kv/20260102T000000.000Z": "{:workload {:valid? true},\n :valid? false}",
     "echo/20260103T000000.000Z": "{:workload\n {:valid? true},\n :valid? :unknown}",
 }
@@ -33,6 +33,9 @@ def port(tmp_path: Path) -> Iterator[int]:
         (store / name / "results.edn").write_text(results)
         (store / name / "history.edn").write_text(HISTORY)
     (store / "echo/20260104T000000.000Z").mkdir()
+    (store / next(iter(RUNS)) / "jepsen.log").write_text(
+        "Command line:\n./maelstrom test --rate '<b>'"
+    )
     (store / "latest").symlink_to("echo/20260103T000000.000Z")
     (store / "out").symlink_to(tmp_path)
     with serve.server(store, 0) as server:

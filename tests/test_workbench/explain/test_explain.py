@@ -9,7 +9,7 @@ import pytest
 
 from support import ROOT
 from support.findings import codes, find, matches
-from support.simulated import ECHO, findings, simulate
+from support.simulated import ECHO, ends, findings, simulate
 from workbench.cli import flags
 from workbench.clock import SECOND
 from workbench.explain import explain, node_bugs, outcomes, timeouts
@@ -65,7 +65,100 @@ def test_an_operation_that_never_succeeds_is_reported_with_its_error(tmp_path: P
     program = f"node.on('echo', lambda msg: node.reply(msg, {error}))"
     finding = find(findings(simulate(tmp_path, program, "-w echo --time-limit 1")), "never-ok")
     assert finding.details["outcomes"] == [[5, "error", "11", '"busy"']]
+    assert finding.details["expected"] is None
+
+
+def test_a_node_without_a_handler_is_shown_the_expected_reply(tmp_path: Path) -> None:
+    finding = find(findings(simulate(tmp_path, "", "-w echo --time-limit 1")), "never-ok")
     assert json.loads(finding.details["expected"]).keys() == {"type", "echo", "in_reply_to"}
+
+
+RELAY = """
+@node.on("echo")
+def echo(msg):
+    if node.node_id == "n0":
+        node.reply(msg, {"type": "echo_ok", "echo": msg["body"]["echo"]})
+    else:
+        node.rpc("n0", msg["body"], lambda reply: %s)
+"""
+
+
+def test_timeouts_in_a_valid_run_are_traced_to_where_the_request_stopped(tmp_path: Path) -> None:
+    run = simulate(tmp_path, RELAY % "None", "-w echo --node-count 3 --time-limit 20")
+    found = findings(run)
+    assert run.valid
+    find(found, "silent-nodes", nodes=["n1", "n2"])
+    example = find(found, "unanswered-request", case="delivered")
+    (node,) = example.nodes
+    route = [(run.journal[id].dest, run.journal[id].type) for id in example.messages]
+    assert route == [(node, "echo"), ("n0", "echo"), (node, "echo_ok")]
+
+
+def test_a_misaddressed_reply_is_reported_in_a_valid_run(tmp_path: Path) -> None:
+    program = RELAY % "node.send(msg['src'], reply['body'] | {'in_reply_to': 999})"
+    run = simulate(tmp_path, program, "-w echo --node-count 2 --time-limit 20")
+    find(findings(run), "misaddressed-reply", nodes=["n1"], actual="999", severity="note")
+    assert run.valid
+
+
+@pytest.mark.parametrize(("kind", "is_reported"), [("majorities-ring", True), ("one", False)])
+def test_a_partition_without_a_majority_explains_why_nothing_succeeded(
+    kind: str, is_reported: bool, tmp_path: Path
+) -> None:
+    faults = f"--nemesis partition --nemesis-interval 100 --partition-kinds {kind}"
+    run = simulate(tmp_path, "", f"-w lin-kv --node-count 3 --time-limit 2 {faults}")
+    assert ("no-majority" in codes(findings(run))) == is_reported
+
+
+def test_an_error_whose_reply_was_not_kept_is_not_called_malformed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(journal, "MAX_MESSAGES_KEPT", 20)
+    program = "node.on('echo', lambda msg: node.reply(msg, {'type': 'error', 'code': 11}))"
+    run = simulate(tmp_path, program, "-w echo --time-limit 10")
+    assert {row[1] for row in find(findings(run), "never-ok").details["outcomes"]} == {"error"}
+
+
+def test_operations_at_the_same_instant_are_matched_to_their_own_requests(tmp_path: Path) -> None:
+    ops = "[0 0 :read [0 nil]] [0 0 :write [0 1]] [0 0 :read [0 nil]]"
+    run = simulate(tmp_path, "", f"-w lin-kv --time-limit 1 --operations '{ops}'")
+    calls = [run.last_call_of(op) for op in ends(run)]
+    assert [call and call.request.type for call in calls] == ["read", "write", "read"]
+
+
+@pytest.mark.parametrize(
+    ("second", "flags", "expected"),
+    [
+        ({"type": "echo_ok"}, "", ["duplicate-reply"]),
+        ({"type": "error", "code": 13}, "", ["duplicate-reply"]),
+        ({"type": "error", "code": 22}, "", ["contradictory-replies"]),
+        ({"type": "error", "code": 22}, "--nemesis partition", ["contradictory-replies"]),
+        ({"type": "echo_ok"}, "--nemesis partition", []),
+    ],
+)
+def test_a_second_reply_is_reported(
+    second: dict[str, object], flags: str, expected: list[str], tmp_path: Path
+) -> None:
+    program = (
+        f"{ECHO}    node.send(msg['src'], {second} | {{'in_reply_to': msg['body']['msg_id']}})"
+    )
+    run = simulate(tmp_path, program, f"-w echo --time-limit 1 {flags}")
+    assert codes(findings(run)) == expected
+
+
+@pytest.mark.parametrize(("type", "is_aborted"), [("init", True), ("echo", False)])
+def test_a_body_without_a_type_is_reported_at_once(
+    type: str, is_aborted: bool, tmp_path: Path
+) -> None:
+    hooks = {
+        "init": "node.on_init(lambda: node.send('c0', {'InitOk': {}}))",
+        "echo": "node.on('echo', lambda msg: node.send(msg['src'], {'EchoOk': {}}))",
+    }
+    program = hooks[type]
+    run = simulate(tmp_path, program, "-w echo --time-limit 1")
+    find(findings(run), "malformed-reply", case="no-type", type=type)
+    assert bool(run.metadata.abort) == is_aborted
+    assert bool(run.metadata.unanswered) != is_aborted
 
 
 def test_node_that_does_nothing_with_a_reply_is_reported(tmp_path: Path) -> None:
@@ -118,6 +211,7 @@ def test_findings_are_sorted_by_severity(tmp_path: Path) -> None:
     availability = keyed({"valid?": False, "ok-fraction": 0.5})
     results = keyed({"valid?": False, "availability": availability})
     metadata = Metadata(live_findings=live, checker_findings=checked, clients=["c1", "c2"] * 2)
+    metadata.requests = [-1] * len(ops)
     explanation = explain(Record(options(1), tmp_path, ops, metadata=metadata, results=results))
     assert codes(explanation)[:5] == [
         "malformed-reply",

@@ -22,7 +22,8 @@ from workbench.model.options import Options, to_argv
 from workbench.model.schedule import ScheduledOp
 from workbench.report.trace import Line
 from workbench.run.runner import check_run
-from workbench.search import engine, format_counterexample, shrink, workers
+from workbench.search import engine, shrink, workers
+from workbench.search.driver import format_counterexample
 from workbench.search.engine import RERUNS, Engine, Request
 from workbench.search.generate import as_trial, generate
 from workbench.search.trial import (
@@ -209,7 +210,7 @@ def search(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Search:
     ticks = count()
     monkeypatch.setattr(time, "monotonic", lambda: next(ticks) / 100)
     monkeypatch.setattr(workers, "pool", lambda _: InlineExecutor())
-    return lambda request: Engine(tmp_path, request).run().counterexample
+    return lambda request: [*Engine(tmp_path, request).run()][-1].counterexample
 
 
 def test_a_lost_message_shrinks_to_a_few_lines(search: Search, tmp_path: Path) -> None:
@@ -220,6 +221,22 @@ def test_a_lost_message_shrinks_to_a_few_lines(search: Search, tmp_path: Path) -
 
     rerun = run_trial(flags.parse(to_argv(example.options)), tmp_path / "rerun")
     assert rerun and rerun.trace == example.trace
+
+
+@pytest.mark.usefixtures("search")
+def test_shrinking_continues_after_the_first_result_until_no_operation_can_be_removed(
+    tmp_path: Path,
+) -> None:
+    args = f"-w lin-kv --bin {ROOT}/raft.py --node-count 2 --simulate --seed 3 --latency 20"
+    original = flags.parse([*shlex.split(args), "--data-dirs", "--", "--unreplicated"])
+    first, *_, last = Engine(tmp_path, Request(original, startup=0, seconds=60)).run()
+    assert first.counterexample and not first.is_final
+    assert last.counterexample and last.is_minimal and last.is_final
+    assert len(last.counterexample.ops) == 2
+
+    argv = to_argv(last.counterexample.options)
+    assert argv[:2] == ["-w", "lin-kv"]
+    assert not {"--trial", "--latency", "--data-dirs", "--rate"} & {*argv}
 
 
 def test_the_smallest_counterexample_for_the_target_wins(
@@ -248,20 +265,15 @@ def test_a_different_failure_is_better_than_none(
     assert example and example.failure == STALE
 
 
-@pytest.mark.parametrize(("lines", "is_accepted_at_once"), [(4, True), (50, False)])
-def test_a_long_trace_is_accepted_only_after_trying_to_shrink_it(
-    lines: int, is_accepted_at_once: bool, search: Search, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.usefixtures("search")
+@pytest.mark.parametrize(("lines", "is_reported_at_once"), [(4, True), (50, False)])
+def test_a_long_trace_is_reported_only_after_trying_to_shrink_it(
+    lines: int, is_reported_at_once: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    trials = count()
-
-    def always_fail(*_: object) -> Counterexample:
-        next(trials)
-        return fake_counterexample(lines)
-
-    monkeypatch.setattr(engine, "run_trial", always_fail)
-    example = search(Request(BROADCAST))
-    assert example and example.reproductions == RERUNS
-    assert (next(trials) == 1 + RERUNS) == is_accepted_at_once
+    monkeypatch.setattr(engine, "run_trial", lambda *_: fake_counterexample(lines))
+    first = next(Engine(tmp_path, Request(BROADCAST)).run())
+    assert first.counterexample and first.counterexample.reproductions == RERUNS
+    assert (first.trial_count == 1 + RERUNS) == is_reported_at_once
 
 
 @pytest.mark.parametrize(

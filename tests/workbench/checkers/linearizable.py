@@ -53,6 +53,7 @@ from workbench.model.options import CAS_MISMATCH, CAS_NO_EFFECT, DEFAULT_BUDGET
 from workbench.model.verdict import UNKNOWN, Results, Verdict, combine_validity, reason
 
 # The depth-first search may visit this many configurations, plus two per operation.
+MAX_SUSPECTS = 10  # failed writes to try as the source of a value; each takes another search
 DEPTH_FIRST_BUDGET = 50_000
 # The budget is meant to bound memory, so a configuration costs one extra unit of it for every this
 # many bits in its bit masks.
@@ -212,7 +213,7 @@ class Register:
         assumptions: Assumptions = DEFAULT_ASSUMPTIONS,
         evidence: Evidence = Evidence.ALL,
     ) -> None:
-        self._evidence = evidence
+        self.assumptions, self.evidence = assumptions, evidence
         self._assumes_mismatch = assumptions.failed_cas == CAS_MISMATCH
         self._states: dict[Hashable, State] = {None: NULL}
         self.values: list[Any] = [None, None]  # by state, starting with ABSENT and NULL
@@ -259,16 +260,16 @@ class Register:
         if op.f == "cas":
             old, new = op.value
             return Transition(op, self._states_matching(old), self._state(new))
-        nil_counts = self._evidence is Evidence.ALL or self._assumes_mismatch
+        nil_counts = self.evidence is Evidence.ALL or self._assumes_mismatch
         if op.type == "ok" and (op.value is not None or nil_counts):
             return Transition(op, self._states_matching(op.value), None)
         return None
 
     def _failure_transition(self, op: Operation) -> Transition | None:
         error = error_code(op.error)
-        if op.f != "write" and error in NOT_FOUND_ERRORS and self._evidence >= Evidence.NOT_FOUND:
+        if op.f != "write" and error in NOT_FOUND_ERRORS and self.evidence >= Evidence.NOT_FOUND:
             return Transition(op, frozenset([ABSENT]), None)
-        is_reported = error in MISMATCH_ERRORS and self._evidence is Evidence.ALL
+        is_reported = error in MISMATCH_ERRORS and self.evidence is Evidence.ALL
         is_assumed = error is None and self._assumes_mismatch
         if op.f == "cas" and (is_reported or is_assumed):
             return Transition(op, self._states_matching(op.value[0]), None, negated=True)
@@ -545,19 +546,31 @@ def _witness(path: Linearization, op: Operation) -> Operation | None:
 
 
 def _failed_source(register: Register, op: Operation) -> Operation | None:
-    """Returns a failed write or cas, if only failed operations wrote the value that `op` saw."""
+    """Returns the latest failed write or cas that would explain `op` if it had taken effect.
+
+    Returns None if an operation that did not fail also writes the value that `op` observed.
+    """
     value = op.value[0] if op.f == "cas" else op.value
     if op.type != "ok" or op.f == "write" or register.is_written(value):
         return None
-    for other in register.operations:
-        if other.type != "fail" or other.f == "read" or other.invocation.index >= _end(op):
-            continue
-        did_not_match = error_code(other.error) in {None, *NOT_FOUND_ERRORS, *MISMATCH_ERRORS}
-        if other.f == "cas" and did_not_match:
-            continue
-        if identity(other.value[1] if other.f == "cas" else other.value) == identity(value):
-            return other
+    earlier = [other for other in register.operations if other.invocation.index < _end(op)]
+    suspects = (other for other in reversed(earlier) if _failed_to_write(other, value))
+    for suspect in islice(suspects, MAX_SUSPECTS):
+        # Without its completion, the suspect is pending and may take effect.
+        events = [each.invocation for each in earlier]
+        events += [e.completion for e in earlier if e is not suspect and not _is_pending(e)]
+        events.sort(key=lambda event: event.index)
+        if analyse(events, DEPTH_FIRST_BUDGET, register.assumptions, register.evidence).valid:
+            return suspect
     return None
+
+
+def _failed_to_write(op: Operation, value: Any) -> bool:
+    """Whether `op` tried to write `value`, and failed for a reason other than its precondition."""
+    did_not_match = error_code(op.error) in {None, *NOT_FOUND_ERRORS, *MISMATCH_ERRORS}
+    if op.type != "fail" or op.f == "read" or (op.f == "cas" and did_not_match):
+        return False
+    return bool(identity(op.value[1] if op.f == "cas" else op.value) == identity(value))
 
 
 def _final_steps(register: Register, path: Linearization, failed: Operation) -> list[Step]:

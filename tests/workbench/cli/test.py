@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -15,13 +16,13 @@ from workbench.model.history import shorten
 from workbench.model.options import Options
 from workbench.model.record import Record
 from workbench.model.verdict import VERDICT_WORDS
-from workbench.report.console import GREEN, RED, YELLOW, Console, Progress
+from workbench.report.console import GREEN, RED, YELLOW, Console, Progress, alert_problems
 from workbench.report.diagnostics import headline, render
 from workbench.report.drawing import file_text
 from workbench.report.html import page
 from workbench.report.summary import conclusion, results_map, safety_warnings
 from workbench.run.runner import run_test
-from workbench.search import Search
+from workbench.search.driver import Search
 from workbench.search.trial import Counterexample
 from workbench.store import run_files
 
@@ -62,9 +63,13 @@ def _run(options: Options) -> int:
         console.info("workbench", note)
     search = Search(record, console)
     search.before()
+
+    async def background() -> None:
+        await asyncio.gather(search.beside(), alert_problems(record, console))
+
     try:
         verdict = run_test(
-            record, Progress(record, console), None if options.simulate else search.beside
+            record, Progress(record, console), None if options.simulate else background
         )
     except (AttributeError, TypeError, ValueError):
         if options.schedule:
@@ -84,7 +89,7 @@ def _run(options: Options) -> int:
     if disk_error:
         raise disk_error
     run_files.write_results(record, results_map(record, findings))
-    run_files.write(record.folder / run_files.LOG_FILE, "".join(console.log))
+    run_files.write_log(record, "".join(console.log))
     if _has_report(record):
         page.write_record(record, findings)
     console.close()

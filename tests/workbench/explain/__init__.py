@@ -34,9 +34,12 @@ EXPLAINERS: tuple[Explainer, ...] = (
     node_bugs.logged_errors,
     timeouts.unanswered_requests,
     node_bugs.isolated_nodes,
+    outcomes.no_majority,
     outcomes.never_ok,
     outcomes.verdict_reasons,
     outcomes.many_failures,
+    timeouts.silent_nodes,
+    timeouts.traced_request,
     outcomes.challenge_goals,
     outcomes.missed_rate,
 )

@@ -15,13 +15,12 @@ from workbench.model import tracebacks
 from workbench.model.finding import Finding, Severity, merge_findings
 from workbench.model.history import shorten
 from workbench.model.journal import mask_numbers
-from workbench.model.protocol import SERVICE_TYPES, Body
+from workbench.model.protocol import NOT_SUPPORTED, SERVICE_TYPES, Body
 from workbench.model.record import Call, Record
 from workbench.store import node_log
 from workbench.workloads import workload_of
 
 MAX_LOGGED_ERRORS = 3
-NOT_SUPPORTED = 10  # Maelstrom's error code
 # How Maelstrom's services word error 22. Only this text reveals the stored value.
 CAS_ERROR_TEXT = re.compile("current value (.*) is not (.*)")
 # A storm is one message that is repeated on one link at more than both of these rates.

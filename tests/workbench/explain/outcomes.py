@@ -3,27 +3,35 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from workbench.clock import SECOND
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
-from workbench.model.history import Op, client_events
+from workbench.model.history import Op, client_events, error_code
 from workbench.model.journal import show_json
-from workbench.model.protocol import ERRORS, INDETERMINATE_PREFIX, MALFORMED, NET_TIMEOUT
-from workbench.model.record import Record
+from workbench.model.protocol import (
+    ERRORS,
+    INDETERMINATE_PREFIX,
+    MALFORMED,
+    NET_TIMEOUT,
+    NOT_SUPPORTED,
+)
+from workbench.model.record import Call, Record
 from workbench.model.verdict import Results, get_in, invalid_parts
 from workbench.workloads import client_timeout, expected_reply, workload_of
 
 TIMEOUT_ERRORS = (NET_TIMEOUT, f"{INDETERMINATE_PREFIX}Client read timeout")
 # Errors that a healthy store returns because of its contents, such as key-does-not-exist.
 DATA_ERRORS = {Keyword(ERRORS[code][0]) for code in (20, 21, 22)}
+ERROR_CODES: dict[object, str] = {name: str(code) for code, (name, _) in ERRORS.items()}
 MAX_REASONS = 4  # results.edn has the rest
 MIN_FAILURES_TO_ALERT = 3
 WARM_UP = 5 * SECOND  # a correct cluster may fail requests until it has elected a leader
 MAX_FAILURE_FRACTION = 0.1
+MIN_NO_MAJORITY_FRACTION = 0.5  # of --time-limit
 MIN_RATE_FRACTION = 0.8  # of --rate
 # The goals of Fly.io's broadcast challenges, for 25 nodes and 100 ms of latency. They are exclusive
 # upper bounds on the messages between servers per operation, and on the stable latencies in ms.
@@ -83,7 +91,9 @@ def never_ok(record: Record) -> Iterator[Finding]:
 def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Finding:
     """Builds the finding for one kind of operation, or for all of them if `kind` is empty."""
     calls = (record.last_call_of(op) for op in events if op.type in ("fail", "info"))
-    request = next((call.request for call in calls if call and call.request.content), None)
+    # The expected reply is of no use to a node that understood the request and refused it.
+    requests = (call.request for call in calls if call and not _was_refused(call))
+    request = next((request for request in requests if request.content), None)
     details = {
         "type": kind,
         "is_running": not record.metadata.end,
@@ -92,6 +102,38 @@ def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Findin
         **_failure_details(record, events),
     }
     return Finding("never-ok", events=[op.index for op in events[:2]], details=details)
+
+
+def _was_refused(call: Call) -> bool:
+    return bool(call.reply and call.reply.content.get("code") not in (None, NOT_SUPPORTED))
+
+
+def no_majority(record: Record) -> Iterator[Finding]:
+    """Reports partitions that prevented a majority for most of a run with too few successes."""
+    if record.metadata.early_end or (record.validity("stats") and record.validity("availability")):
+        return
+    # A partition starts with two events. The first has its kind, and the second its grudge.
+    events = [op for op in record.history if op.f in ("start-partition", "stop-partition")]
+    spans = [
+        (stop.time - start.time, kind.value.name)
+        for kind, start, stop in zip(events[::4], events[1::4], events[2::4], strict=False)
+        if not _allows_majority(start.value[1], record.options.node_ids)
+    ]
+    duration = sum(length for length, _ in spans)
+    if duration > MIN_NO_MAJORITY_FRACTION * record.options.time_limit * SECOND:
+        details = {"duration": duration, "time_limit": record.options.time_limit}
+        yield Finding("no-majority", "cause", details=details).with_details(
+            kinds=sorted({kind for _, kind in spans})
+        )
+
+
+def _allows_majority(grudge: Mapping[str, Container[str]], nodes: Sequence[str]) -> bool:
+    """Whether some node can exchange messages with a majority in both directions."""
+
+    def is_linked(a: str, b: str) -> bool:
+        return a not in grudge.get(b, ()) and b not in grudge.get(a, ())
+
+    return any(2 * sum(is_linked(node, peer) for peer in nodes) > len(nodes) for node in nodes)
 
 
 def never_ok_so_far(record: Record) -> list[Finding]:
@@ -137,17 +179,18 @@ def _failure_details(record: Record, events: Sequence[Op]) -> dict[str, Any]:
     counts: Counter[tuple[str, str]] = Counter()
     texts: dict[tuple[str, str], str] = {}
     for op in events:
-        if op.type not in ("fail", "info"):
+        if op.type not in ("fail", "info") or op.error is None:
             continue
         call = record.last_call_of(op)
         if op.error in TIMEOUT_ERRORS:
             outcome = "timeout", ""
-        elif call and call.reply and call.reply.type == "error":
-            error = call.reply.content
+        elif op.error == MALFORMED:
+            outcome = "malformed", ""
+        elif call and call.reply and (error := call.reply.content):
             outcome = "error", show_json(error.get("code"))
             texts.setdefault(outcome, show_json(error["text"]) if "text" in error else "")
-        else:
-            outcome = "malformed", ""
+        else:  # the journal no longer has the reply, but the history may name the error
+            outcome = "error", ERROR_CODES.get(error_code(op.error), "")
         counts[outcome] += 1
     rows = [[count, *outcome, texts.get(outcome, "")] for outcome, count in counts.most_common()]
     return {"outcomes": rows, "timeout": client_timeout(record.options)}

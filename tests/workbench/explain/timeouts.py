@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from workbench.clock import MILLISECOND
+from workbench.explain.outcomes import MAX_FAILURE_FRACTION
 from workbench.model.finding import Code, Finding, merge_findings
 from workbench.model.history import client_events, node_faults
 from workbench.model.journal import Envelope, show_json
@@ -44,14 +47,84 @@ def message_before_init(record: Record) -> Iterator[Finding]:
 
 def unanswered_requests(record: Record) -> list[Finding]:
     """Reports, for each timeout that affected the verdict, the first cause that can be proven."""
+    causes = (_cause(record, *timeout) for timeout in _critical_timeouts(record))
+    return merge_findings(filter(None, causes))
+
+
+def silent_nodes(record: Record) -> Iterator[Finding]:
+    """Reports the nodes that let requests time out, and never replied to any operation."""
+    nodes = sorted(_silent_nodes(record))
+    if nodes and not record.metadata.early_end:
+        yield Finding("silent-nodes", "note", nodes)
+
+
+def traced_request(record: Record) -> Iterator[Finding]:
+    """Follows one request that timed out through the cluster, even if the run is valid.
+
+    Faults are expected to cause a few timeouts, so those are not worth a diagnostic.
+    """
+    timeouts, silent = record.unanswered, _silent_nodes(record)
+    is_expected = record.options.nemesis and record.valid and not silent
+    are_few = len(timeouts) <= MAX_FAILURE_FRACTION * len(client_events(record.history)) / 2
+    if not timeouts or (is_expected and are_few) or record.metadata.early_end:
+        return
+    # A request with rare contents is least likely to be confused with another one.
+    counts = Counter(each.payload for each in record.messages if record.is_client(each.src))
+    timeout, call = min(
+        timeouts,
+        key=lambda pair: (pair[1].request.dest not in silent, counts[pair[1].request.payload]),
+    )
+    request = call.request
+    if not unanswered_requests(record) and (cause := _cause(record, timeout, request)):
+        yield replace(cause, severity="note")
+    route = _route(record, request, timeout.time)
+    if call.reply:
+        route.append(call.reply)
+    last = route[-1]
+    case = (
+        "late" if call.reply else "delivered" if _arrival(last) <= timeout.time else "undelivered"
+    )
+    finding = about_messages("unanswered-request", last.dest, *route, case=case)
+    yield replace(finding, severity="note").with_details(client=request.src, type=request.type)
+
+
+def _silent_nodes(record: Record) -> set[str]:
+    clients = set(record.metadata.clients)  # these send operations, unlike the clients for setup
+    calls = (call for call in record.calls.values() if call.request.src in clients)
+    responsive = {call.request.dest for call in calls if call.reply}
+    timed_out = {call.request.dest for _, call in record.unanswered}
+    return timed_out - responsive if record.gap[0] == math.inf else set()
+
+
+def _route(record: Record, request: Envelope, end: int) -> list[Envelope]:
+    """Returns a request, the messages that pass it on until `end` (ns), and the replies to those.
+
+    For each receiver, only the first such message is included, unless it was lost.
+    """
+    fields = {name: value for name, value in request.content.items() if name != "msg_id"}
+    reached_at = {request.dest: _arrival(request)}
+    hops = dict[str, list[Envelope]]()  # by receiver
+    for message in record.between_servers:
+        is_in_time = reached_at.get(message.src, math.inf) <= message.sent_at <= end
+        is_new = reached_at.get(message.dest, math.inf) > end
+        if is_in_time and is_new and _contains(message.content, fields):
+            reached_at[message.dest] = _arrival(message)
+            call = record.calls.get(message.id)
+            hops[message.dest] = [message, call.reply] if call and call.reply else [message]
+    messages = {each.id: each for hop in hops.values() for each in hop if each.sent_at <= end}
+    return [request, *(messages[id] for id in sorted(messages))]
+
+
+def _contains(value: Any, fields: Mapping[str, Any]) -> bool:
+    """Whether a JSON value has an object with these fields, at any depth."""
+    if isinstance(value, dict):
+        return fields.items() <= value.items() or _contains([*value.values()], fields)
+    return isinstance(value, list) and any(_contains(item, fields) for item in value)
+
+
+def _cause(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
     checks = _misaddressed_reply, _stuck_stdout, _unread_stdin, _unavailable_node, _stalled_handler
-    findings = []
-    for timeout, request in _critical_timeouts(record):
-        for check in checks:
-            if finding := check(record, timeout, request):
-                findings.append(finding)
-                break
-    return merge_findings(findings)
+    return next(filter(None, (check(record, timeout, request) for check in checks)), None)
 
 
 def _critical_timeouts(record: Record) -> Iterator[tuple[RequestTimeout, Envelope]]:

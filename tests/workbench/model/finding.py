@@ -54,17 +54,18 @@ HistoryCode = Literal[
     "vacuous-model",
     "wrong-final-count",
 ]
-# The codes for violations of Raft's safety invariants. For each code, `make why` generates a page
-# named <code>.html that explains the invariant.
+# Raft's safety invariants. Most have a page of the same name in `make why`.
 RaftSafetyCode = Literal[
-    "commit-before-reply",
-    "election-restriction",
-    "log-matching",
-    "majority-vote",
-    "no-truncation",
-    "read-index",
+    "election-safety",
     "vote-once",
     "vote-persisted",
+    "majority-vote",
+    "log-matching",
+    "no-truncation",
+    "election-restriction",
+    "leader-completeness",
+    "commit-before-reply",
+    "read-index",
 ]
 RaftCode = Literal[
     RaftSafetyCode,
@@ -72,6 +73,7 @@ RaftCode = Literal[
     "next-index-underflow",
     "no-backtracking",
     "no-election",
+    "raft-checked",
     "raft-unchecked",
 ]
 # The codes of findings made while a test runs: protocol violations, and events that stop the run.
@@ -79,8 +81,10 @@ ProtocolCode = Literal[
     "cannot-simulate",
     "cannot-start",
     "checker-bug",
+    "contradictory-replies",
     "deadlock",
     "duplicate-init-ok",
+    "duplicate-reply",
     "interrupted",
     "invalid-json",
     "late-reply",
@@ -110,12 +114,15 @@ RunCode = Literal[
     "missed-rate",
     "more-findings",
     "never-ok",
+    "no-majority",
     "node-error",
     "node-unavailable",
+    "silent-nodes",
     "stalled-handler",
     "stdin-unread",
     "stdout-stuck",
     "strict-mode",
+    "unanswered-request",
     "unsupported-request",
     "zero-rate",
 ]

@@ -123,18 +123,22 @@ def launcher() -> str:
 
 
 def to_argv(options: Options) -> list[str]:
-    """Returns the `./maelstrom test` arguments that reproduce these options, omitting defaults."""
+    """Returns the `./maelstrom test` arguments that reproduce these options, omitting defaults.
+
+    The workload is always named.
+    """
     path = os.path.relpath(options.bin)
     # The two empty entries move -w and --bin to the front of the command line.
     values = {"workload": "", "bin": "", **vars(options)}
     values["bin"] = options.bin if path.startswith("..") else path
     values["data_dirs"] = options.data_dirs and KILLING_FAULTS.isdisjoint(options.nemesis)
     values["constants"] = tuple(f"{name}={json.dumps(n)}" for name, n in options.constants)
+    values["trial"] = options.trial and not options.schedule  # --operations implies it
     redundant = "node_count" if len(options.nodes) == options.node_count else "nodes"
     omitted = {redundant, "args", "recovery", "command", "notes"}
     argv = []
     for name, value in values.items():
-        if name in omitted or value == DEFAULTS.get(name):
+        if name in omitted or (value == DEFAULTS.get(name) and name != "workload"):
             continue
         argv.append(FLAG_NAMES.get(name, f"--{name.replace('_', '-')}"))
         if isinstance(value, list | tuple):

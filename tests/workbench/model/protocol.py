@@ -30,6 +30,7 @@ ERRORS: Mapping[int, tuple[str, bool]] = {
     22: ("precondition-failed", True),
     30: ("txn-conflict", True),
 }
+NOT_SUPPORTED = 10
 NET_TIMEOUT = Keyword("net-timeout")
 MALFORMED = Keyword("malformed-rpc-response")
 INDETERMINATE_PREFIX = "indeterminate: "  # Jepsen's prefix for an exception in a client

@@ -65,6 +65,8 @@ class Metadata:
     checker_findings: list[Finding] = field(default_factory=list)
     # The id of the client behind each event of the history, such as "c7"; "" for the nemesis.
     clients: list[str] = field(default_factory=list)
+    # By history index: the journal id of the latest request that the event's client had sent
+    requests: list[int] = field(default_factory=list)
     violation: Finding | None = None  # a protocol violation or, with --strict, the first warning
     abort: Finding | None = None  # why the run could not continue
     interruption: Finding | None = None
@@ -275,9 +277,7 @@ class Record:
 
     def last_call_of(self, end: Op) -> Call | None:
         """Returns the last request sent for the operation whose completion is `end`."""
-        messages = self.sent_by(self.client_of(end), self.operations[end.index].start, end.time)
-        calls = [self.calls[message.id] for message in messages if message.id in self.calls]
-        return calls[-1] if calls else None
+        return self.calls.get(self.metadata.requests[end.index])
 
     @CachedQuery
     def unanswered(self) -> list[tuple[RequestTimeout, Call]]:

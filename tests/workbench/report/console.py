@@ -12,15 +12,19 @@ from datetime import datetime, timezone
 from statistics import median_low
 
 from workbench.clock import SECOND, milliseconds, now
+from workbench.explain.outcomes import never_ok_so_far
+from workbench.model.finding import Finding
 from workbench.model.history import Op, completed_operations, outcome, shorten
 from workbench.model.journal import show_json
 from workbench.model.protocol import Aborted, Message
 from workbench.model.record import Record
+from workbench.report.diagnostics import render
 from workbench.report.roles import State, leader, parse_state
 from workbench.run import Observer
 from workbench.store.history import to_txt
 
 LATENCY_WINDOW = 20  # the progress line shows the median latency of the last 20 operations
+MAX_MONITORED_EVENTS = 5_000  # scanning a longer history would slow the test down
 GREEN, RED, YELLOW = "\x1b[32m", "\x1b[31m", "\x1b[33m"
 
 
@@ -76,6 +80,11 @@ class Console:
         if self._is_terminal:
             self.progress(text)
 
+    def alert(self, text: str) -> None:
+        """Prints a problem while the test is running."""
+        self.print(f"\n{text}\nThe test is still running. Press Ctrl-C to stop it.\n")
+        self.flush()
+
     def flush(self) -> None:
         self._write("", flush=True)
 
@@ -95,6 +104,24 @@ class Console:
                 self._out.flush()
         except OSError as error:
             self.write_error = error
+
+
+async def alert_problems(record: Record, console: Console) -> None:
+    """Prints a real-time test's first warning, and operations that never succeed, right away."""
+
+    def first_warning(record: Record) -> list[Finding]:
+        return [each for each in record.metadata.live_findings if each.severity == "warning"][:1]
+
+    def never_ok(record: Record) -> list[Finding]:
+        return never_ok_so_far(record) if 0 < len(record.history) <= MAX_MONITORED_EVENTS else []
+
+    monitors = [first_warning, never_ok]
+    while monitors:
+        await asyncio.sleep(max(0.03, now() / 20))  # back off as the history grows
+        for monitor in monitors.copy():
+            if findings := monitor(record):
+                console.alert("\n".join(render(each, record) for each in findings))
+                monitors.remove(monitor)
 
 
 class Progress(Observer):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from workbench.clock import milliseconds
 from workbench.explain.node_bugs import isolated_nodes
-from workbench.model.edn import Keyword
+from workbench.model.edn import Keyword, keyed
 from workbench.model.finding import Finding
 from workbench.model.history import OUTCOMES, Operation, operations, outcome
 from workbench.model.record import Record
@@ -110,9 +110,12 @@ def describe_failure(record: Record) -> str:
 
 
 def results_map(record: Record, findings: Sequence[Finding] = ()) -> Results:
-    """Returns the content of results.edn: the findings as data and text, and then the results."""
+    """Returns the content of results.edn: Maelstrom's entries, and the findings as data and text.
+
+    Scripts grep this file, so Maelstrom's entries keep their order, with :perf first.
+    """
+    valid = keyed({"valid?": True})
+    entries = {"perf": keyed({"latency-graph": valid, "rate-graph": valid}) | valid}
     forms = [finding.to_edn() | {Keyword("text"): finding} for finding in findings]
-    # The :valid? entry must stay last, because `serve` looks for it at the end of the file.
-    entries = ({Keyword("findings"): forms} if forms else {}) | record.results
-    results: Results = rendered(entries, record)
-    return results
+    results: Results = keyed({**entries, "findings": forms} if forms else entries) | record.results
+    return dict(rendered(results, record))

@@ -28,6 +28,7 @@ from workbench.report.selection import Exchange, Selection, heaviest, integers_i
 from workbench.workloads import workload_of
 
 MARK = "▶"
+MAX_TRACED_MESSAGES = 100_000
 MAX_LINES = 30
 MESSAGE_WIDTH = 120  # characters; messages marked with ▶ may be longer
 STALE_READ_NOTE = "  (stale, which seq-kv allows)"
@@ -66,6 +67,17 @@ def build_trace(record: Record) -> list[Line]:
         else:
             lines.append(line)
     return lines
+
+
+def format_failure(record: Record) -> list[str]:
+    """Returns the trace of an invalid run. For low availability, it covers a single operation."""
+    if record.valid is not False or len(record.messages) > MAX_TRACED_MESSAGES:
+        return []
+    if record.metadata.early_end or record.validity("workload") is False:
+        return format_trace(build_trace(record))
+    lines = format_trace(failed_operation_trace(record))
+    heading = "An unsuccessful operation, and all messages sent while it was in flight:"
+    return [heading, "", *lines] if 0 < len(lines) <= MAX_LINES else []
 
 
 def failed_operation_trace(record: Record) -> list[Line]:

@@ -346,8 +346,9 @@ class Runner:
         """Appends an event to the history, and returns it."""
         op = Op(process, type, f, value, now_ns(), len(self._record.history), error, extras)
         thread = process if isinstance(process, str) else process % len(self._workers)
-        client_id = self._clients[thread].client_id if isinstance(thread, int) else ""
-        self._record.metadata.clients.append(client_id)
+        client = self._clients[thread] if isinstance(thread, int) else None
+        self._record.metadata.clients.append(client.client_id if client else "")
+        self._record.metadata.requests.append(client.request_id if client else -1)
         # Append the event after its client id, so that a concurrent reader never sees an event
         # without one.
         self._record.history.append(op)

@@ -8,13 +8,14 @@ from typing import Any
 from workbench.model.finding import Code, Finding, Severity, merge_findings
 from workbench.model.history import shorten
 from workbench.model.journal import show_json
-from workbench.model.protocol import Aborted, Malformed, Message, ProtocolViolation
+from workbench.model.protocol import ERRORS, Aborted, Body, Malformed, Message, ProtocolViolation
 from workbench.model.record import Record
 from workbench.run.client import NetworkClient
 from workbench.run.network import Network
 from workbench.workloads import expected_reply
 
 MESSAGE_FIELDS = {"src": str, "dest": str, "body": dict, "id": int}  # only id is optional
+READ_REPLIES = {"read_ok", "poll_ok", "list_committed_offsets_ok"}
 MAX_DEPTH = 100  # deeper nesting could overflow the stack of the EDN writer or a checker
 
 
@@ -28,6 +29,7 @@ class Validator:
         # Nodes that have been paused. A late reply from one of them is not a violation.
         self.ever_paused: set[str] = set()
         self._network, self._record = network, record
+        self._first_replies: dict[tuple[str, int], Message] = {}  # by client and msg_id
 
     def parse(self, node_id: str, line: bytes) -> Message | None:
         """Returns the message on a line of a node's stdout, or None if it should be dropped.
@@ -56,7 +58,46 @@ class Validator:
             )
         if src != node_id:
             self._report("wrong-source", node_id, src=src, output=excerpt(line))
+        if dest in self._network.clients:
+            self._check_reply(node_id, message)
         return message
+
+    def _check_reply(self, node_id: str, message: Message) -> None:
+        """Detects the bugs in a message to a client that the client itself would ignore."""
+        client, body = message["dest"], message["body"]
+        if "type" not in body and "in_reply_to" not in body:
+            self._report_missing_type(node_id, client, body)
+        elif type(msg_id := body.get("in_reply_to")) is int:
+            first = self._first_replies.setdefault((client, msg_id), message)
+            if first is message:
+                return
+            details: dict[str, Any] = {
+                "client": client,
+                "first": show_json(first["body"]),
+                "second": show_json(body),
+            }
+            if _contradicts(first["body"], body) or _contradicts(body, first["body"]):
+                self._report("contradictory-replies", node_id, **details)
+            elif not self._record.options.nemesis:  # after a fault, a correct node may retry
+                self._report("duplicate-reply", node_id, "note", **details)
+
+    def _report_missing_type(self, node_id: str, client: str, body: Body) -> None:
+        """During setup, aborts the run instead of waiting for the request to time out."""
+        journal = self._record.journal
+        request = next(
+            (each.content for each in reversed(journal.values()) if each.src == client), None
+        )
+        if not request:
+            return
+        details: dict[str, Any] = {
+            "case": "no-type",
+            "type": request["type"],
+            "output": show_json(body),
+        }
+        if client not in self._record.metadata.clients:
+            raise Aborted("malformed-reply", node_id, **details, expected=expected_reply(request))
+        expected = expected_reply(request, self._record.options.workload)
+        self._report("malformed-reply", node_id, **details, expected=expected)
 
     def report_malformed_reply(self, client: NetworkClient, problem: Malformed) -> None:
         """Reports that the client's latest reply does not match the workload's schema."""
@@ -110,6 +151,14 @@ class Validator:
         finding = Finding(code, severity, [node_id], details=details)
         metadata = self._record.metadata
         metadata.live_findings = merge_findings([*metadata.live_findings, finding])
+
+
+def _contradicts(ok: Body, error: Body) -> bool:
+    """Whether one reply reports that a request took effect, and the other that it did not."""
+    reply_type, code = str(ok.get("type")), error.get("code")
+    took_effect = reply_type.endswith("_ok") and reply_type not in READ_REPLIES
+    is_definite = error.get("type") == "error" and type(code) is int and code in ERRORS
+    return took_effect and is_definite and ERRORS[error["code"]][1]
 
 
 def setup_failure(client: NetworkClient, error: Exception) -> Aborted:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 import time
 from collections import deque
+from collections.abc import Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import suppress
@@ -54,10 +55,12 @@ class Request(NamedTuple):
 
 
 class Result(NamedTuple):
-    """The outcome of a search."""
+    """The state of a search. One is sent for each smaller counterexample, and one at the end."""
 
     counterexample: Counterexample | None = None
     trial_count: int = 0
+    is_minimal: bool = False
+    is_final: bool = False
     shared_resource: str | None = None  # a file or port that made trials interfere with each other
 
 
@@ -70,8 +73,9 @@ class Candidate:
 
 
 def serve(folder: Path, pipe: Connection) -> None:
-    """The main function of the search process: receives `Request`s, and sends one `Result`."""
-    pipe.send(Engine(folder, pipe.recv()).run(pipe))
+    """The main function of the search process: receives `Request`s, and sends `Result`s."""
+    for result in Engine(folder, pipe.recv()).run(pipe):
+        pipe.send(result)
     pipe.recv()  # wait to be killed, along with the trials that are still running
 
 
@@ -95,7 +99,10 @@ class Engine:
         self._last_candidate: Counterexample | None = None
         self._next_confirmation_at = 0.0
         self._rerun_queue = deque[Candidate]()
+        # Each trial in progress, with the candidate that it reruns or the shrinker that made it
+        self._running = dict[Future[Counterexample | None], Candidate | Shrinker | None]()
         self._best: Counterexample | None = None
+        self._minimal_op_count = -1  # of the last counterexample that no pass could shrink
 
     def _apply(self, request: Request) -> None:
         self._original = as_trial(request.original)
@@ -103,32 +110,41 @@ class Engine:
         self._deadline = time.monotonic() + request.seconds
         self._target = request.target or self._target
 
-    def run(self, requests: Connection | None = None) -> Result:
-        """Searches until it has a counterexample that is small enough, or time runs out."""
-        running = dict[Future[Counterexample | None], Candidate | None]()
+    def run(self, requests: Connection | None = None) -> Iterator[Result]:
+        """Searches until it has a minimal counterexample that is short enough, or time runs out."""
         throttle, detector = workers.Throttle(), workers.SharingDetector(self._folder)
+        running, reported, resource = self._running, None, None
         # The disk may fill up, the user may delete the program, or a worker may be killed.
         with suppress(OSError, BrokenProcessPool):
             pool = workers.pool(MAX_PARALLEL_TRIALS)
-            while not self._is_done():
+            while time.monotonic() < self._deadline and not (resource := detector.poll()):
                 if requests and requests.poll():
                     self._apply(requests.recv())
                 is_urgent = bool(self._rerun_queue)
                 if len(running) < MAX_PARALLEL_TRIALS and throttle.admit(len(running), is_urgent):
-                    trial, candidate = self._next_trial()
+                    trial, origin = self._next_trial()
                     self._trial_count += 1
                     folder = self._folder / str(self._trial_count)
-                    running[pool.submit(run_trial, trial, folder)] = candidate
+                    running[pool.submit(run_trial, trial, folder)] = origin
                 timeout = 0 if self._rerun_queue else POLL_SECONDS
                 for future in wait(running, timeout, FIRST_COMPLETED).done:
                     self._on_trial_done(future.result(), running.pop(future))
-                if resource := detector.poll():
-                    return Result(None, self._trial_count, resource)
-        return Result(self._best or self._fallback(), self._trial_count)
+                if self._best and self._is_good_enough(self._best):
+                    if self._is_minimal() and not self._is_rerunning():
+                        break
+                    if self._best is not reported:
+                        reported = self._best
+                        yield Result(reported, self._trial_count)
+        # If trials interfered with each other, their failures prove nothing.
+        example = None if resource else self._best or self._fallback()
+        yield Result(example, self._trial_count, self._is_minimal(), True, resource)
 
-    def _is_done(self) -> bool:
-        has_result = self._best is not None and self._is_good_enough(self._best)
-        return has_result or time.monotonic() >= self._deadline
+    def _is_minimal(self) -> bool:
+        return self._best is not None and len(self._best.ops) <= self._minimal_op_count
+
+    def _is_rerunning(self) -> bool:
+        origins = [*self._rerun_queue, *self._running.values()]
+        return any(isinstance(origin, Candidate) for origin in origins)
 
     def _fallback(self) -> Counterexample | None:
         """Returns the counterexample that there was no time to rerun, unless it is unconfirmed."""
@@ -140,26 +156,36 @@ class Engine:
 
     # Choosing the next trial
 
-    def _next_trial(self) -> tuple[Options, Candidate | None]:
-        """Returns the next trial, and the candidate that it reruns, if any."""
-        if self._shrinker and self._is_due_for_reruns(self._shrinker.example):
-            self._queue_reruns(self._shrinker.example)
+    def _next_trial(self) -> tuple[Options, Candidate | Shrinker | None]:
+        """Returns the next trial, and the candidate or shrinker that it comes from, if any."""
+        if self._best and not (self._shrinker or self._is_minimal() or self._is_rerunning()):
+            self._shrinker = Shrinker(self._best, self._rng)  # a smaller candidate was rejected
+        shrinker = self._shrinker
+        if shrinker and self._is_due_for_reruns(shrinker.example):
+            self._queue_reruns(shrinker.example)
         if self._rerun_queue:
             candidate = self._rerun_queue.popleft()
             return self._without_shortcuts(candidate.example.options), candidate
-        if self._shrinker and self._rng.random() > GENERATE_PROBABILITY:
-            if trial := self._shrinker.next_trial():
-                return trial, None
-            if self._is_on_target(self._shrinker.example):
-                self._queue_reruns(self._shrinker.example)  # it will not get any smaller
-            self._shrinker = None
+        if shrinker and self._rng.random() > GENERATE_PROBABILITY:
+            if trial := shrinker.next_trial():
+                return trial, shrinker
+            if shrinker not in self._running.values():  # none of its trials was smaller
+                self._on_fully_shrunk(shrinker.example)
         return self._generate(), None
 
+    def _on_fully_shrunk(self, example: Counterexample) -> None:
+        self._shrinker = None
+        self._minimal_op_count = len(example.ops)
+        if self._is_on_target(example):
+            self._queue_reruns(example)
+
     def _is_due_for_reruns(self, example: Counterexample) -> bool:
+        """Reruns are slow, so they start before shrinking ends, but at a limited rate."""
+        is_due = time.monotonic() >= self._next_confirmation_at
         if self._is_unconfirmed(example):
-            # Confirmation is slow, so start it without waiting for the shrinker.
-            return time.monotonic() >= self._next_confirmation_at
-        return self._is_good_enough(example)
+            return is_due
+        is_first = not ((self._best and self._is_good_enough(self._best)) or self._is_rerunning())
+        return self._is_good_enough(example) and (is_due or is_first)
 
     def _queue_reruns(self, example: Counterexample) -> None:
         if example is not self._last_candidate:
@@ -190,14 +216,14 @@ class Engine:
 
     # Handling the outcome of a trial
 
-    def _on_trial_done(self, example: Counterexample | None, candidate: Candidate | None) -> None:
-        """`example` is None if the trial passed. `candidate` is None unless it was a rerun."""
+    def _on_trial_done(self, example: Counterexample | None, origin: object) -> None:
+        """`example` is None if the trial passed."""
         if example and self._is_relevant(example):
             self._on_counterexample(example)
-        if candidate:
-            candidate.reruns.append(example)
-            if len(candidate.reruns) == RERUNS:
-                self._on_reruns_done(candidate)
+        if isinstance(origin, Candidate):
+            origin.reruns.append(example)
+            if len(origin.reruns) == RERUNS:
+                self._on_reruns_done(origin)
 
     def _on_counterexample(self, example: Counterexample) -> None:
         self._target = self._target or example.failure
@@ -224,6 +250,7 @@ class Engine:
         """Drops a false positive. If it came from a simulation, later trials use real nodes."""
         if example.options.simulate:
             self._may_simulate = False
+        self._minimal_op_count = -1
         if self._shrinker and self._shrinker.example is example:
             self._shrinker = None
 

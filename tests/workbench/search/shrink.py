@@ -19,6 +19,18 @@ from workbench.search.generate import SEEDS
 from workbench.search.trial import MIN_SECONDS, Counterexample, rounded
 from workbench.workloads import WORKLOADS
 
+# Options that a failure may not depend on, and that a correct node does not rely on
+OPTIONAL_OPTIONS = (
+    "latency",
+    "latency_dist",
+    "nemesis_interval",
+    "partition_kinds",
+    "loss",
+    "duplicate",
+    "strict",
+    "data_dirs",
+)
+
 
 def remove_all_operations(example: Counterexample) -> Iterator[Options]:
     """Nodes can fail without any requests, for example by electing two leaders."""
@@ -78,8 +90,11 @@ def remove_micro_operations(example: Counterexample) -> Iterator[Options]:
                 yield _with_ops(example, [*ops[:i], shorter, *ops[i + 1 :]])
 
 
-def reset_network_options(example: Counterexample) -> Iterator[Options]:
-    for name in "nemesis", "latency", "latency_dist", "nemesis_interval":
+def reset_options(example: Counterexample) -> Iterator[Options]:
+    """Shortens the command that reproduces the counterexample."""
+    if example.replay != example.options:
+        yield example.replay
+    for name in OPTIONAL_OPTIONS:
         if getattr(example.replay, name) != DEFAULTS[name]:
             yield replace(example.replay, **{name: DEFAULTS[name]})
 
@@ -95,7 +110,7 @@ PASSES = (
     double_speed,
     remove_operations,
     remove_micro_operations,
-    reset_network_options,
+    reset_options,
 )
 
 

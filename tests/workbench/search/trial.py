@@ -117,7 +117,8 @@ class Counterexample(NamedTuple):
     def size(self) -> tuple[float, ...]:
         """A sort key that measures how much the user has to read."""
         chars = sum(len(line.text) for line in self.trace)
-        return len(self.trace), self.options.time_limit, chars, len(to_argv(self.options))
+        length = len(self.trace) + len(self.ops)
+        return length, len(to_argv(self.options)), self.options.time_limit, chars
 
 
 class TooManyMessages(Stop):
@@ -199,6 +200,7 @@ def _seconds_until_failure(record: Record) -> float:
 
 def truncated(record: Record) -> Options:
     """Returns the options of a run, with the time limit cut to just after its failure."""
+    # The 1% margin keeps rounding from cutting off the last operation.
     seconds = max(MIN_SECONDS, 1.01 * _seconds_until_failure(record))
     return replace(record.options, time_limit=rounded(min(record.options.time_limit, seconds)))
 

@@ -30,7 +30,6 @@ JOURNAL_FILE = "messages.jsonl"
 LOG_FILE = "jepsen.log"
 # The subfolder of a run that holds its counterexample, in the same layout as any other run.
 COUNTEREXAMPLE_FOLDER = "counterexample"
-COMMAND_PREFIX = "; command: "  # starts the first line of results.edn
 FINDING_TAG = "#finding"  # marks a Finding in metadata.json
 # Maps the keys in messages.jsonl, other than "body", to attributes of Envelope.
 ENVELOPE_FIELDS = {
@@ -118,8 +117,9 @@ def write(path: Path, text: str) -> None:
 
 
 def write_run(record: Record) -> None:
-    """Writes the history, metadata and journal. Raises OSError."""
+    """Writes the command, history, metadata and journal. Raises OSError."""
     folder = record.folder
+    write_log(record)
     write(folder / "history.edn", "".join(f"{to_edn(op)}\n" for op in record.history))
     write(folder / "history.txt", "".join(f"{to_txt(op)}\n" for op in record.history))
     if wants_report():
@@ -131,9 +131,14 @@ def write_run(record: Record) -> None:
 
 def write_results(record: Record, results: Results) -> None:
     """Writes results.edn. Any findings in `results` must already be rendered as text."""
+    write(record.folder / RESULTS_FILE, f"{edn.pretty(results)}\n")
+
+
+def write_log(record: Record, output: str = "") -> None:
+    """Writes jepsen.log, which starts with the command line as in Jepsen."""
     command = record.options.command or (launcher(), "test", *to_argv(record.options))
-    comment = f"{COMMAND_PREFIX}{shlex.join(command)}".replace("\n", " ")
-    write(record.folder / RESULTS_FILE, f"{comment}\n{edn.pretty(results)}\n")
+    line = shlex.join(command).replace("\n", " ")
+    write(record.folder / LOG_FILE, f"Command line:\n{line}\n{output}")
 
 
 def _to_json(value: Any) -> Any:
@@ -224,10 +229,7 @@ def _parse_journal_line(line: str) -> Envelope:
 
 
 def recorded_command(folder: Path) -> str:
-    """Returns the command from our results.edn or from the top of Jepsen's log, or ""."""
-    line = _first_lines(folder / RESULTS_FILE, 1)
-    if line.startswith(COMMAND_PREFIX):
-        return line.removeprefix(COMMAND_PREFIX).strip()
+    """Returns the command from the top of jepsen.log, or ""."""
     match = re.search(r"Command line:\s*(\S.*)", _first_lines(folder / LOG_FILE, 50))
     return match[1] if match else ""
 

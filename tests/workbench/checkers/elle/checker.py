@@ -75,16 +75,18 @@ def check_transactions(
         "not": frozenset(map(Keyword, weakest)),
         "also-not": frozenset(map(Keyword, stronger)),
     }
-    reasons = [replace(anomalies[type][0], count=len(anomalies[type])) for type in types]
+    # An empty graph is worth reporting only if there is no real anomaly.
+    violations = [type for type in types if type != EMPTY_GRAPH]
+    garbage_reads = [replace(finding, severity="reason") for finding in inference.garbage_reads]
+    reported = violations if violations or (garbage_reads and empty_graph_is_invalid) else types
+    reasons = [replace(anomalies[type][0], count=len(anomalies[type])) for type in reported]
     reasons.sort(key=lambda finding: len(finding.events))
-    violations = [type for type in types if type != EMPTY_GRAPH or empty_graph_is_invalid]
-    if not violations:
-        return Verdict.of(None, {**entries, "error": reasons[0]}, [*reasons, *warnings])
-    if violations != [EMPTY_GRAPH]:
+    if violations:
         satisfied = _strongest_satisfied(anomalies, models)
         summary = reason("model-violated", models=[*models], types=violations, satisfied=satisfied)
         reasons.insert(0, summary)
-    garbage_reads = [replace(finding, severity="reason") for finding in inference.garbage_reads]
+    elif not empty_graph_is_invalid:
+        return Verdict.of(None, {**entries, "error": reasons[0]}, [*reasons, *warnings])
     return Verdict.of(False, entries, [*garbage_reads, *reasons, *warnings], _files(examples))
 
 

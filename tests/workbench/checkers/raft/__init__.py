@@ -1,6 +1,7 @@
 """Checks Raft's invariants against the messages of a run. Sections refer to the Raft paper.
 
-    messages      parses the journal into the RPCs of Figure 2
+    messages      the RPCs of Figure 2
+    parser        recognizes them in the journal, under any names
     elections     one vote and one leader per term, elected by a majority (§5.2)
     replication   Log Matching, the election restriction, and commitment (§5.3, §5.4)
     reads         a read must be able to observe every completed write (§8)
@@ -8,8 +9,8 @@
 
 The checker sees messages, not the nodes' state. To avoid false positives, it follows three rules:
 
-- It checks only messages whose meaning it knows. An unknown field could introduce pre-votes or
-  multiple Raft groups, under which the invariants do not hold as stated.
+- It skips the invariants that depend on anything ambiguous. For example, an unknown field could
+  mark pre-votes or multiple Raft groups, under which some invariants do not hold as stated.
 - It gives a node the benefit of the doubt. A node may know everything that could have reached it,
   and a node that takes no part in elections may be a non-voting learner.
 - It compares indices from different fields only if the run shows how they are related, and it
@@ -18,47 +19,59 @@ The checker sees messages, not the nodes' state. To avoid false positives, it fo
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from typing import get_args
 
 from workbench.checkers.raft import progress
 from workbench.checkers.raft.elections import Elections, Knowledge
-from workbench.checkers.raft.messages import Message, UnknownFormat, parse
+from workbench.checkers.raft.messages import Message
+from workbench.checkers.raft.parser import parse
 from workbench.checkers.raft.reads import Reads
 from workbench.checkers.raft.replication import Commits, FollowerLogs, LeaderLogs
-from workbench.model.finding import Finding
+from workbench.model.finding import Finding, RaftSafetyCode
 from workbench.model.record import Record
 
 
 def check(record: Record, checks_reads: bool = True) -> Iterator[Finding]:
     """Yields a warning for the first violation only, because later ones may follow from it.
 
-    Also yields a note if a node waits unusually long before it campaigns, or if the messages
-    differ from the tutorial's and cannot be checked. Clear `checks_reads` if the workload does not
-    require linearizable reads.
+    Without a violation, yields a note that lists the invariants that were checked. Further notes
+    report skipped invariants and unusually late elections. Yields nothing if the program is not a
+    Raft. Clear `checks_reads` if the workload does not require linearizable reads.
     """
-    try:
-        messages = parse(record)
-    except UnknownFormat as error:
-        yield error.finding
+    messages, ambiguities = parse(record)
+    if not messages:
         return
-    violations = [
-        *_safety_violations(record, messages, checks_reads),
-        *progress.violations(record, messages),
+    skipped = {code for note in ambiguities for code in note.details["skipped"]}
+    if not checks_reads:
+        skipped.add("read-index")
+    violations, checked = _check_safety(record, messages, skipped)
+    violations += [
+        each for each in progress.violations(record, messages) if each.code not in skipped
     ]
-    yield from sorted(violations, key=lambda finding: finding.time or 0)[:1]
-    yield from progress.long_wait(record, messages)
+    if violations:
+        yield min(violations, key=lambda finding: finding.time or 0)
+    elif checked:
+        until = messages[-1].time if len(messages) < record.journal.count else None
+        yield Finding("raft-checked", "note", details={"checked": checked, "until": until})
+    yield from ambiguities
+    if "no-election" not in skipped:
+        yield from progress.long_wait(record, messages)
 
 
-def _safety_violations(
-    record: Record, messages: Sequence[Message], checks_reads: bool
-) -> list[Finding]:
-    """Replays the run until a message violates an invariant, and returns those violations."""
+def _check_safety(
+    record: Record, messages: Sequence[Message], skipped: Collection[str]
+) -> tuple[list[Finding], list[str]]:
+    """Replays the run until a message violates an invariant.
+
+    Returns that message's violations or, if there are none, the codes of the invariants checked.
+    """
     knowledge = Knowledge(record)
     elections = Elections(knowledge)
     leader_logs = LeaderLogs(messages)
     follower_logs = FollowerLogs(knowledge, elections, leader_logs.origin, messages)
     commits = Commits(knowledge, elections, leader_logs)
-    reads = Reads(record.options.node_ids if checks_reads else ())
+    reads = Reads(record.options.node_ids)
 
     for message, is_arrival in _events(messages):
         if is_arrival:
@@ -69,9 +82,12 @@ def _safety_violations(
             # Each monitor may depend on the ones before it.
             knowledge.on_send(message)
             monitors = elections, leader_logs, follower_logs, commits, reads
-            if findings := [each for monitor in monitors for each in monitor.on_send(message)]:
-                return findings
-    return []
+            findings = [each for monitor in monitors for each in monitor.on_send(message)]
+            if findings := [each for each in findings if each.code not in skipped]:
+                return findings, []
+    vacuous = [] if commits.has_seen_commit else ["commit-before-reply", "leader-completeness"]
+    vacuous += [] if follower_logs.has_seen_ack else ["no-truncation"]
+    return [], [code for code in get_args(RaftSafetyCode) if code not in (*skipped, *vacuous)]
 
 
 def _events(messages: Sequence[Message]) -> list[tuple[Message, bool]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -9,6 +10,7 @@ from typing import NamedTuple
 from workbench.checkers.raft.messages import (
     AppendEntries,
     Message,
+    Opaque,
     RequestVote,
     VoteResult,
     violation,
@@ -22,8 +24,9 @@ class Delivered(NamedTuple):
     """How much of a leader's log has been delivered to a follower."""
 
     term: int  # the leader's term
-    last_index_in_term: int = 0  # the highest index of an entry created in that term
-    last_index: int = 0
+    last_index_in_term: float = -math.inf  # the highest index of an entry created in that term
+    last_index: float = -math.inf
+    entries_sent_at: int = 0  # ns; when the leader last sent entries that were delivered
 
 
 class Knowledge:
@@ -44,6 +47,9 @@ class Knowledge:
         terms[message.dest] = max(terms[message.dest], terms[message.src])
         if isinstance(message, AppendEntries):
             self._deliver(message)
+        elif isinstance(message, Opaque) and message.may_carry_entries:
+            everything = Delivered(terms[message.src], math.inf, math.inf, message.time)
+            self.delivered[message.src, message.dest] = everything
 
     def _deliver(self, append: AppendEntries) -> None:
         link = append.src, append.dest
@@ -51,11 +57,14 @@ class Knowledge:
         if not old or old.term < append.term:
             old = Delivered(append.term)
         if old.term == append.term:
-            in_term = [index for index, term in append.terms.items() if term == append.term]
+            # An entry whose term is unknown could be from the current term.
+            indices = range(append.prev_index, append.last_index + 1)
+            in_term = [at for at in indices if append.terms.get(at, append.term) == append.term]
             self.delivered[link] = Delivered(
                 append.term,
                 last_index_in_term=max([old.last_index_in_term, *in_term]),
                 last_index=max(old.last_index, append.last_index),
+                entries_sent_at=max(old.entries_sent_at, append.time if append.entries else 0),
             )
 
     def restarted_between(self, earlier: Message, later: Message) -> bool:
@@ -69,7 +78,7 @@ class Elections:
 
     def __init__(self, knowledge: Knowledge) -> None:
         self._knowledge = knowledge
-        self.voters = set[str]()  # the nodes that have campaigned; the others may be learners
+        self.voters = set[str]()  # the nodes that have campaigned or voted; others may be learners
         self.campaigns: dict[tuple[int, str], RequestVote] = {}  # first by (term, candidate)
         self.first_appends: dict[int, AppendEntries] = {}  # by term; identifies the leader
         self._latest_campaign_term: dict[str, int] = {}  # by candidate
@@ -81,24 +90,28 @@ class Elections:
             self.campaigns.setdefault((message.term, message.src), message)
             self._latest_campaign_term[message.src] = message.term
             self.voters.add(message.src)
-        elif isinstance(message, VoteResult) and self.campaign_voted_for(message):
-            yield from self._check_single_vote(message, message.dest)
+        elif isinstance(message, VoteResult) and message.granted:
+            self.voters.add(message.src)
+            if self.campaign_voted_for(message):
+                yield from self._check_single_vote(message, message.dest)
         elif isinstance(message, AppendEntries):
             yield from self._check_single_leader(message)
 
     def on_receive(self, message: Message) -> None:
-        if isinstance(message, VoteResult) and message.granted:
+        if isinstance(message, Opaque) or (isinstance(message, VoteResult) and message.granted):
             request, candidate = message.request, message.dest
             # Without in_reply_to, the vote may be for its own term or for the latest campaign.
             latest_term = self._latest_campaign_term.get(candidate, message.term)
             for term in [request.term] if request else [message.term, latest_term]:
                 self._votes_received[term, candidate].add(message.src)
 
+    def leader(self, term: int) -> str | None:
+        return self.first_appends[term].src if term in self.first_appends else None
+
     def campaign_voted_for(self, vote: VoteResult) -> RequestVote | None:
         """Returns the campaign that a vote is granted to, or None if it is denied or ambiguous."""
-        # raft.py's votes, which use the field "granted", have no in_reply_to but a reliable term.
-        is_same_term = vote.request.term == vote.term if vote.request else "granted" in vote.body
-        is_certain = vote.granted is True and is_same_term
+        term = vote.request.term if vote.request else self._latest_campaign_term.get(vote.dest)
+        is_certain = vote.granted and term == vote.term
         return self.campaigns.get((vote.term, vote.dest)) if is_certain else None
 
     def _check_single_vote(self, vote: Message, candidate: str) -> Iterator[Finding]:
@@ -119,7 +132,7 @@ class Elections:
         first = self.first_appends.setdefault(append.term, append)
         if first.src != append.src:
             leaders, proof = [first.src, append.src], [first, append]
-            yield violation("vote-once", leaders, proof, case="two-leaders", term=append.term)
+            yield violation("election-safety", leaders, proof, term=append.term)
         elif first is append and (campaign := self.campaigns.get((append.term, append.src))):
             yield from self._check_majority(campaign, append)
 

@@ -11,6 +11,7 @@ from workbench.checkers.raft.messages import (
     AppendEntries,
     AppendResult,
     Message,
+    Opaque,
     RequestVote,
     violation,
 )
@@ -19,7 +20,6 @@ from workbench.model.finding import Finding
 from workbench.model.history import node_faults
 from workbench.model.record import Record
 
-RPCS = "request_vote", "append_entries"
 MIN_OCCURRENCES = 10  # fewer could be a coincidence
 MAX_ELECTION_TIMEOUT = 5 * SECOND  # longer than any timeout in the tutorial
 # A leader that sent nothing at all for this fraction of a follower's wait may have been stalled.
@@ -40,13 +40,13 @@ def _check_backtracking(messages: Sequence[Message]) -> Iterator[Finding]:
     streaks = defaultdict[tuple[str, str], list[AppendResult]](list)
     last_attempt = dict[tuple[str, str], tuple[int, int]]()  # (term, prev_index)
     for result in messages:
-        if result.is_snapshot:
+        if isinstance(result, Opaque):
             streaks[result.src, result.dest].clear()
         if not (isinstance(result, AppendResult) and result.append and result.envelope.received_at):
             continue
         append, link = result.append, (result.dest, result.src)
         streak, attempt = streaks[link], (append.term, append.prev_index)
-        is_rejection = result.success is False and not result.may_state_reason
+        is_rejection = not result.success and not result.may_state_reason
         if not is_rejection or last_attempt.get(link) != attempt:
             streak.clear()
         last_attempt[link] = attempt
@@ -118,8 +118,7 @@ def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
     voters = {message.src for message in messages if isinstance(message, RequestVote)}
     times = {voter: [record.metadata.start] for voter in voters}  # when each sent an RPC
     for message in messages:
-        is_rpc = message.is_snapshot or message.envelope.type.startswith(RPCS)
-        if is_rpc and message.src in voters:
+        if type(message) is not Message and message.src in voters:
             times[message.src].append(message.time)
     waits = [(end - start, end, voter) for voter in voters for start, end in pairwise(times[voter])]
     wait, end, voter = max(waits, default=(0, 0, ""))

@@ -33,7 +33,7 @@ class Reads:
             self._clocks[sender][sender] = message.time
             self._stamps[message] = {**self._clocks[sender]}
         if request and sender in self._nodes:
-            if request.is_write:
+            if request.writes:
                 self._writes[sender].append((request, message))
             elif request.envelope.type == "read":
                 yield from self._check_read(request, message)

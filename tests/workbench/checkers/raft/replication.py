@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
+import math
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
@@ -15,6 +16,7 @@ from workbench.checkers.raft.messages import (
     AppendResult,
     EntryId,
     Message,
+    Opaque,
     RequestVote,
     VoteResult,
     violation,
@@ -104,6 +106,7 @@ class FollowerLogs:
         self._knowledge, self._elections, self._origin = knowledge, elections, origin
         self._index_offset = _index_offset(messages)
         self._heartbeats_check_log = _heartbeats_check_log(messages)
+        self.has_seen_ack = False  # acks without in_reply_to do not say what they acknowledge
         self._ends: dict[str, LogEnd] = {}  # by node
         # Requests that continue exactly at the end of the follower's log, so it must accept them.
         self._must_accept: dict[AppendEntries, LogEnd | None] = {}
@@ -115,14 +118,15 @@ class FollowerLogs:
             if campaign := self._elections.campaign_voted_for(message):
                 yield from self._check_up_to_date(message, campaign)
         elif isinstance(message, AppendResult) and (append := message.append):
+            self.has_seen_ack = True
             reflects_log = append.entries or self._heartbeats_check_log
-            if reflects_log and message.success is True:
+            if reflects_log and message.success:
                 self._on_ack(message, append)
-            elif reflects_log and message.success is False:
+            elif reflects_log:
                 yield from self._check_rejection(message, append)
 
     def on_receive(self, message: Message) -> None:
-        if message.is_snapshot:
+        if isinstance(message, Opaque):
             self._ends.pop(message.dest, None)
         elif isinstance(message, AppendEntries) and message.dest in self._ends:
             self._on_entries(message, self._ends[message.dest])
@@ -171,7 +175,7 @@ class FollowerLogs:
     def _on_ack(self, ack: AppendResult, append: AppendEntries) -> None:
         """Records that a follower has the entries that it acknowledges."""
         # It may have accepted only a prefix. Any extra integer could be its next_index.
-        limits = (number - 1 for number in ack.extra_values if type(number) is int)
+        limits = (number - 1 for number in ack.extras.values() if type(number) is int)
         index = min([append.last_index, *limits])
         if index > self._origin and index in append.terms and self._is_in_latest_term(ack):
             acked, old = EntryId(append.terms[index], index), self._ends.get(ack.src)
@@ -210,15 +214,19 @@ def _index_offset(messages: Sequence[Message]) -> float:
 
     The first entry of a leader's term directly follows the last entry that it campaigned with.
     """
-    last_indices, offsets = dict[tuple[int, str], float](), set[float]()
+    last_entries, offsets = dict[tuple[int, str], EntryId](), set[float]()
     for request in messages:
         if isinstance(request, RequestVote):
-            last_indices[request.term, request.src] = request.last_entry.at
+            last_entries[request.term, request.src] = request.last_entry
     for append in messages:
-        if isinstance(append, AppendEntries) and (append.term, append.src) in last_indices:
+        if isinstance(append, AppendEntries) and (
+            last := last_entries.get((append.term, append.src))
+        ):
             for index, term in append.terms.items():
                 if append.terms.get(index - 1, term) < term == append.term:
-                    offsets.add(last_indices[append.term, append.src] - (index - 1))
+                    offset = last.at - (index - 1)
+                    # An empty log may report index 0 even though its first entry will have index 0.
+                    offsets.add(offset if last.term > 0 else min(offset, 0))
     return offsets.pop() if len(offsets) == 1 else UNKNOWN_INDEX
 
 
@@ -241,41 +249,56 @@ class Commits:
         # Upper bounds on what leaders can know about their followers
         self._acked: dict[Message, Delivered | None] = {}  # the most that each ack can cover
         self._matches = defaultdict[int, dict[str, Delivered]](dict)  # by term, then by follower
-        self._committable = defaultdict[int, int](int)  # highest index, by the followers required
+        self._committable = defaultdict[int, float](lambda: -math.inf)  # by followers required
 
         # Writes
         self._requests: dict[str, Message | None] = {}  # by sender and body; None if sent twice
+        self._times_written = Counter[str]()  # how many clients asked to write each key and value
+        self._latest_entries: dict[str, AppendEntries] = {}  # by leader
+        self._entries_before: dict[Message, AppendEntries | None] = {}  # by a client's request
         self._seen_entries = set[EntryId]()
         self._positions: dict[Message, tuple[int, int]] = {}  # (index, term) by request
         self._replies: dict[Message, WriteReply] = {}  # by request
         self._committed: dict[int, tuple[int, WriteReply]] = {}  # (term, proof) by index
 
+    @property
+    def has_seen_commit(self) -> bool:
+        """Whether any entry is known to be committed. If not, this monitor has checked nothing."""
+        return bool(self._committed)
+
     def on_send(self, message: Message) -> Iterator[Finding]:
+        if isinstance(message, AppendResult | Opaque):
+            self._acked[message] = self._knowledge.delivered.get((message.dest, message.src))
         if isinstance(message, AppendEntries):
+            if message.entries:
+                self._latest_entries[message.src] = message
             for index, term in message.terms.items():
                 yield from self._check_leader_completeness(message, index, term)
                 yield from self._on_entry(message, index, term)
-        elif isinstance(message, AppendResult):
-            self._acked[message] = self._knowledge.delivered.get((message.dest, message.src))
         elif request := message.successful_request:
             term = self._knowledge.latest_term[message.src]
-            first_append = self._elections.first_appends.get(term)
-            if request.is_write and first_append and first_append.src == message.src:
+            if request.writes and self._elections.leader(term) == message.src:
                 self._replies[request] = WriteReply(term, message)
                 yield from self._check_reply(request)
-        elif message.is_write:
-            key = message.src + json.dumps(message.body, sort_keys=True)
+                yield from self._check_round_trip(request)
+        elif message.writes:
+            if message.src.startswith("c"):
+                self._times_written.update(map(str, message.writes))
+                self._entries_before[message] = self._latest_entries.get(message.dest)
+            key = message.src + _without_ids(message.envelope.content)
             self._requests[key] = None if key in self._requests else message
 
     def on_receive(self, ack: Message) -> None:
         """Advances what a leader may commit when an acknowledgement reaches it."""
-        if not (isinstance(ack, AppendResult) and ack.success and (acked := self._acked[ack])):
+        acked = self._acked.get(ack)
+        is_rejection = isinstance(ack, AppendResult) and not ack.success
+        if not acked or is_rejection or self._elections.leader(acked.term) != ack.dest:
             return
         matches = self._matches[acked.term]
-        is_stale = ack.src in matches and acked.last_index < matches[ack.src].last_index
-        if not is_stale:
-            matches[ack.src] = acked
-        on_all_voters = 0  # such an entry is safe even if it is from an earlier term (§5.4.2)
+        matches[ack.src] = max(acked, matches.get(ack.src, acked))  # acks may be reordered
+        on_all_voters = (
+            -math.inf
+        )  # such an entry is safe even if it is from an earlier term (§5.4.2)
         if matches.keys() >= self._elections.voters - {ack.dest}:
             on_all_voters = min(match.last_index for match in matches.values())
         indices = sorted((match.last_index_in_term for match in matches.values()), reverse=True)
@@ -312,6 +335,33 @@ class Commits:
         if not is_committed and term in self._elections.first_appends:
             yield self._premature_reply(reply, EntryId(term, index), observed.proof)
 
+    def _check_round_trip(self, request: Message) -> Iterator[Finding]:
+        """Between a write and its reply, a majority must acknowledge entries sent in that time.
+
+        Unlike `_check_reply`, this works with any format of entries. It applies only to writes
+        that certainly need a new entry: a forwarded one may be a retry, and one that repeats a
+        value may change nothing.
+        """
+        reply = self._replies[request]
+        body = request.envelope.content
+        is_new = any(self._times_written[str(write)] == 1 for write in request.writes)
+        changes_value = is_new or body.get("from") != body.get("to")
+        was_leader = self._elections.first_appends[reply.term].time < request.time
+        if not (changes_value and was_leader and request in self._entries_before):
+            return
+        leader, matches = reply.message.src, self._matches[reply.term]
+        holders = {leader, *(n for n in matches if matches[n].entries_sent_at >= request.time)}
+        if 2 * len(holders) <= len(self._elections.voters):
+            nodes, proof = [leader, request.src], [request, reply.message]
+            yield violation(
+                "commit-before-reply", nodes, proof, case="minority", holders=sorted(holders)
+            )
+        elif (earlier := self._entries_before[request]) and earlier.term == reply.term:
+            # Committing the write also commits everything before it in the leader's log.
+            for index, term in earlier.terms.items():
+                if index > self._leaders.origin:
+                    self._committed.setdefault(index, (term, reply))
+
     def _premature_reply(self, reply: WriteReply, entry: EntryId, append: AppendEntries) -> Finding:
         leader, matches = reply.message.src, self._matches[reply.term].items()
         holders = {leader, *(node for node, match in matches if match.last_index >= entry.at)}
@@ -333,20 +383,25 @@ class Commits:
         committed_term, reply = self._committed[index]
         if reply.term < append.term and committed_term != term:
             yield violation(
-                "election-restriction",
+                "leader-completeness",
                 [append.src, reply.message.src, reply.message.dest],
                 [reply.message, append],
-                case="leader-completeness",
                 term=append.term,
                 entry=EntryId(committed_term, index),
                 other_entry=EntryId(term, index),
             )
 
 
+def _without_ids(body: dict[str, Any]) -> str:
+    """Serializes an object canonically. Omits ids, which a leader may add to a request it logs."""
+    fields = {name: v for name, v in body.items() if not QUOTED_ID.fullmatch(json.dumps(v))}
+    return json.dumps(fields, sort_keys=True)
+
+
 def _objects(value: Any) -> Iterator[str]:
-    """Yields every object nested in a JSON value, serialized with sorted keys."""
+    """Yields every object nested in a JSON value, serialized by `_without_ids`."""
     if isinstance(value, dict):
-        yield json.dumps(value, sort_keys=True)
+        yield _without_ids(value)
         value = [*value.values()]
     if isinstance(value, list):
         for part in value:

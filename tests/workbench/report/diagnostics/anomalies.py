@@ -145,7 +145,7 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "non-linearizable": Template(
         "Non-linearizable {ops[0].f}",
-        hint="<Only {source} could have written this value, but that operation was reported as "
+        hint="<{source} would explain this value, but that operation was reported as "
         "failed. If an operation may have taken effect, return an indefinite error such as 13, so "
         "that its outcome is recorded as unknown (:info).\n>" + KNOSSOS_HINT,
         cases={

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from typing import Any
 
+from workbench.clock import seconds
 from workbench.model.finding import Code
+from workbench.model.history import shorten
 from workbench.model.protocol import ERRORS
 from workbench.report.diagnostics.template import Fields, Template, case
 
+MAX_BODY_CHARS = 100
+MAX_ROUTE_LINES = 10
 MAX_OUTCOMES = 3  # the most kinds of failure that one diagnostic lists
 ERROR_NAMES = {str(code): name for code, (name, _) in ERRORS.items()}
 OUTCOMES = {
     "timeout": "timed out after {timeout:g} s",
     "malformed": "got a malformed reply",
-    "error": "got error {error}< ({name})>< {text}>",
+    "error": "got <{unknown}an >error< {error}>< ({name})>< {text}>",
 }
 UNKNOWN_ERROR_HINT = (
     "<{has_unknown_error}An error code that Maelstrom does not define leaves the outcome unknown. "
@@ -33,7 +37,9 @@ def _outcomes(fields: Fields) -> dict[str, Any]:
     """Describes how operations failed: "7 timed out after 1 s, 2 got a malformed reply"."""
     outcomes = fields.details["outcomes"]
     texts = [
-        fields.fill(OUTCOMES[kind], error=code, name=ERROR_NAMES.get(code), text=text)
+        fields.fill(
+            OUTCOMES[kind], error=code, unknown=not code, name=ERROR_NAMES.get(code), text=text
+        )
         for _, kind, code, text in outcomes[:MAX_OUTCOMES]
     ]
     listed = [f"{count:,} {text}" for (count, *_), text in zip(outcomes, texts, strict=False)]
@@ -43,9 +49,21 @@ def _outcomes(fields: Fields) -> dict[str, Any]:
         "listed": ", ".join(listed) or "none has completed",
         "summary": texts[0] if len(texts) == 1 else f"did not succeed: {', '.join(listed)}",
         "has_unknown_error": any(
-            kind == "error" and code not in ERROR_NAMES for _, kind, code, _ in outcomes
+            kind == "error" and code not in {*ERROR_NAMES, ""} for _, kind, code, _ in outcomes
         ),
     }
+
+
+def _route(fields: Fields) -> dict[str, Any]:
+    """Lists the messages that carried a request, and marks those that were dropped."""
+    lines = [
+        f"{seconds(each.sent_at)}  {each.src} → {each.dest}  {shorten(each.body, MAX_BODY_CHARS)}"
+        + (f"  ✗ dropped ({each.lost})" if each.lost else "")
+        for each in fields.envelopes
+    ]
+    if len(lines) > MAX_ROUTE_LINES:
+        lines[MAX_ROUTE_LINES // 2 : -MAX_ROUTE_LINES // 2] = ["..."]
+    return {"route": "\n".join(lines)}
 
 
 TEMPLATES: dict[Code, Template] = {
@@ -56,6 +74,13 @@ TEMPLATES: dict[Code, Template] = {
         "A valid run needs at least one success for each kind of operation."
         "<\nRequest: {request}\nExpected reply (with example values): {expected}>",
         extra=_outcomes,
+    ),
+    "no-majority": Template(
+        "No majority",
+        "for {duration:seconds} of this {time_limit:g} s test, a partition ({kinds:and}) left no "
+        "node able to exchange messages with a majority in both directions",
+        "Even a correct Raft cannot elect a leader or commit during that time. Increase "
+        "--time-limit, so that the test also has other periods.",
     ),
     "low-availability": Template(
         "Only {ok_fraction:.1%} of operations succeeded, which is below --availability",
@@ -101,6 +126,22 @@ TEMPLATES: dict[Code, Template] = {
         "A string never equals a number.",
     ),
     # Requests without a reply
+    "silent-nodes": Template("{nodes:and} never replied to an operation"),
+    "unanswered-request": Template(
+        "Example of a timeout",
+        quote="{route}",
+        cases={
+            "delivered": case(
+                "{client}'s {type} got no further than the last message below",
+                "See node-logs/{node}.log.",
+            ),
+            "undelivered": case(
+                "{client}'s {type} got no further than a message that did not reach {node}"
+            ),
+            "late": case("the reply to {client}'s {type} arrived too late"),
+        },
+        extra=_route,
+    ),
     "message-before-init": Template(
         "Message before init",
         "{node} received a message from {sender} before its own init",

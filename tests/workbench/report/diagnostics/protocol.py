@@ -113,11 +113,24 @@ TEMPLATES: dict[Code, Template] = {
         },
     ),
     # Bugs that Maelstrom tolerates
+    "contradictory-replies": Template(
+        "Contradictory replies",
+        "{node} replied twice to one request from {client}, with a success and a definite error",
+        "Make sure that each request is executed at most once, and gets a single reply.",
+        "{first}\n{second}",
+    ),
+    "duplicate-reply": Template(
+        "Duplicate reply",
+        "{node} sent {client} a second reply to one request",
+        "Clients ignore it. Make sure that the request was not executed twice.",
+        "{first}\n{second}",
+    ),
     "malformed-reply": Template(
         "Malformed reply from {node} to {type}",
         hint="<Expected reply: {expected}>",
         quote="{output}",
         cases={
+            "no-type": case('the body has no "type"'),
             "wrong-type": case('"type" must be "{expected_type}"'),
             "missing-field": case('"{field}" is missing< (it is misspelled as "{spelling}")>'),
             "extra-fields": case("remove {fields:names} from the body"),

@@ -10,7 +10,25 @@ TRUNCATE_HINT = (
     "An append_entries may arrive late. Truncate the log only at an entry whose term conflicts "
     "with the leader's."
 )
+RENAME_HINT = 'If that field has another name, rename it to "{field}".'
 RESTARTED = "<{restarted}, with a restart in between>"
+INVARIANT_NAMES = {
+    "election-safety": "Election Safety",
+    "vote-once": "one vote per term",
+    "majority-vote": "majority vote",
+    "log-matching": "Log Matching",
+    "no-truncation": "log retention",
+    "election-restriction": "election restriction",
+    "leader-completeness": "Leader Completeness",
+    "commit-before-reply": "commit before reply",
+    "read-index": "safe reads",
+}
+
+
+def _invariants(codes: list[str]) -> dict[str, str]:
+    names = [name for code, name in INVARIANT_NAMES.items() if code in codes]
+    return {"invariants": ", ".join(names)}
+
 
 TEMPLATES: dict[Code, Template] = {
     # Safety
@@ -18,13 +36,11 @@ TEMPLATES: dict[Code, Template] = {
         "Double vote (Raft §5.2)",
         "{node} voted for both {nodes[1]} and {nodes[2]} in term {term}",
         "Grant at most one vote per term. A candidate's vote for itself counts.",
-        cases={
-            "two-leaders": Template(
-                "Election Safety violated (Raft §5.2)",
-                "{nodes[0]} and {nodes[1]} both acted as leader in term {term}",
-                "Grant at most one vote per term, and step down on seeing a higher term.",
-            )
-        },
+    ),
+    "election-safety": Template(
+        "Election Safety violated (Raft §5.2)",
+        "{nodes[0]} and {nodes[1]} both acted as leader in term {term}",
+        "Grant at most one vote per term, and step down on seeing a higher term.",
     ),
     "vote-persisted": Template(
         "Double vote after a restart (Raft §5.2)",
@@ -33,20 +49,19 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "majority-vote": Template(
         "Leader without a majority (Raft §5.2)",
-        "{node} became leader of term {term} with votes from only {votes:and}, and none from "
-        "{others:and}",
+        "{node} became leader of term {term} with votes from only {votes:and}, although "
+        "{others:and} can also vote",
         "A candidate needs votes from more than half of the nodes, all in its current term.",
+    ),
+    "leader-completeness": Template(
+        "Leader Completeness violated (Raft §5.4)",
+        "committed {entry:entry} is missing from the log of {node}, the leader of term {term}",
+        "{nodes[1]} had committed the entry before replying to {nodes[2]}, but {node} has "
+        "{other_entry:entry} instead. Keep acknowledged entries, and vote only for a "
+        "candidate whose log is at least as up to date as your own.",
     ),
     "election-restriction": Template(
         cases={
-            "leader-completeness": Template(
-                "Leader Completeness violated (Raft §5.4)",
-                "committed {entry:entry} is missing from the log of {node}, the leader of term "
-                "{term}",
-                "{nodes[1]} had reported the entry as committed to {nodes[2]}, but {node} has "
-                "{other_entry:entry} instead. Keep acknowledged entries, and vote only for a "
-                "candidate whose log is at least as up to date as your own.",
-            ),
             "outdated-candidate": Template(
                 "Election restriction violated (Raft §5.4.1)",
                 "{node} had {entry:entry}, but voted for {nodes[1]}, whose log ended at "
@@ -69,8 +84,8 @@ TEMPLATES: dict[Code, Template] = {
         "Reply before commit (Raft §5.3)",
         cases={
             "minority": case(
-                "{node} reported success to {nodes[1]} when {entry:entry} was known to be only on "
-                "{holders:and}",
+                "{node} reported success to {nodes[1]} when the write<, {entry:entry},> was known "
+                "to be only on {holders:and}",
                 "An entry is committed once more than half of the nodes have acknowledged it.",
             ),
             "old-term": Template(
@@ -135,14 +150,37 @@ TEMPLATES: dict[Code, Template] = {
         "A follower should reset its election timer only when it receives append_entries from the "
         "current leader or grants a vote (Figure 2).",
     ),
+    # Coverage
+    "raft-checked": Template(
+        "Raft invariants checked< up to {until:seconds}>",
+        "{invariants}",
+        extra=lambda fields: _invariants(fields.details["checked"]),
+    ),
     "raft-unchecked": Template(
-        "Raft's invariants were not checked, because the messages differ from the tutorial's",
+        "Raft invariants not checked",
+        "{invariants}",
         cases={
-            "unknown-type": case("the tutorial has no {type} message"),
-            "missing-field": case("{type} lacks the field {field}"),
-            "extra-field": case("{type} has the extra field {field}"),
-            "field-type": case("the {field} field of {type} has a different type"),
-            "relayed": case("{type} was sent on behalf of another node"),
+            "missing-field": case("", 'No {type} message has a valid "{field}". ' + RENAME_HINT),
+            "missing-reply-field": case(
+                "", 'No reply to {type} has a valid "{field}". ' + RENAME_HINT
+            ),
+            "relayed": case("", 'The "{field}" of {type} names a node other than its sender.'),
+            "groups": case(
+                "",
+                'The field "{field}" of {type} could identify a Raft group. If it does not, '
+                'rename it to "trace_{field}", which the checker ignores.',
+            ),
+            "pre-votes": case(
+                "",
+                'The field "{field}" of {type} could mark a pre-vote. If it does, replace it with '
+                'a boolean "pre_vote". Otherwise rename it to "trace_{field}", which is ignored.',
+            ),
+            "two-types": case(
+                "",
+                "{type} and {other_type} have the same shape. If one of them is a pre-vote or a "
+                'heartbeat, rename it to "pre_vote" or "heartbeat".',
+            ),
         },
+        extra=lambda fields: _invariants(fields.details["skipped"]),
     ),
 }

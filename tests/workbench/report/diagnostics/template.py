@@ -104,6 +104,7 @@ class Fields(Formatter):
         self.ops = [*map(self.event, finding.events)]
         journal, keys = record.journal, [*map(FORMATS["edn"], finding.keys)]
         has_messages = all(id in journal for id in finding.messages)
+        self.envelopes = [journal[id] for id in finding.messages if has_messages]
         self.named: dict[str, Any] = {
             "code": finding.code,
             "nodes": finding.nodes,
@@ -112,7 +113,7 @@ class Fields(Formatter):
             "key": f"key {keys[0]}" if keys else "the register",
             "values": [*map(FORMATS["edn"], finding.values)],
             "ops": self.ops,
-            "messages": [journal[id].excerpt for id in finding.messages if has_messages],
+            "messages": [envelope.excerpt for envelope in self.envelopes],
             **finding.details,
         }
 

@@ -1,0 +1,287 @@
+"""Recognizes Raft's RPCs in a journal, however an implementation names them.
+
+This is the only module that knows about spellings. It takes three steps:
+
+1. Map each field to the tutorial's name for it, ignoring case, separators and nesting.
+2. Classify each message by its fields, its type, and the request that it replies to.
+3. Look at the run as a whole for ambiguities, each of which disables the invariants it affects.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from typing import Any, get_args
+
+from workbench.checkers.raft.messages import (
+    AppendEntries,
+    AppendResult,
+    Message,
+    Opaque,
+    RequestVote,
+    VoteResult,
+)
+from workbench.model.finding import Finding, RaftSafetyCode
+from workbench.model.journal import Envelope
+from workbench.model.protocol import Body
+from workbench.model.record import Record
+
+OWNER = "(candidate|leader|follower|voter|[clfv])?"  # any name may have this prefix
+PREV = "(prev|previous|prefix)(log)?(entry)?(id)?"
+LAST = "(last(log)?(entry)?(id)?|log)"
+INDEX = "(index|idx|ind|len|length|size)"
+# The type of each field, and the spellings of its name, in lowercase and without separators
+FIELDS: dict[str, tuple[type, str]] = {
+    "term": (int, "(cur|curr|current)?term(id|num|number)?"),
+    "candidate_id": (object, "candidate(id)?"),
+    "last_log_index": (int, LAST + INDEX),
+    "last_log_term": (int, LAST + "term"),
+    "pre_vote": (bool, "(is)?pre(vote)?"),
+    "vote_granted": (bool, "(is)?(vote)?grant(ed)?(vote)?|voted?"),
+    "leader_id": (object, "leader(id)?"),
+    "prev_log_index": (int, PREV + INDEX + "?"),
+    "prev_log_term": (int, PREV + "term"),
+    "entries": (list, "(log|new)?entries|logs?|suffix"),
+    "success": (bool, "(is)?suc+es+(ful)?|succeeded|ok|accept(ed)?"),
+    "type": (str, "(msg|message|rpc)?(type|kind)"),
+    # Fields that can neither mark a pre-vote nor identify a Raft group
+    "ignored": (
+        object,
+        "msgid|inreplyto|[clfv]id|(from|to|src|dest|sender|source|node|peer|voter|follower)(id)?"
+        "|(last)?commit.*|conflict.*|.*(time|stamp|clock|trace).*",
+    ),
+}
+GROUP_FIELD = re.compile("group|shard|partition|range", re.IGNORECASE)
+RAFT_TEXT = re.compile("term|vote", re.IGNORECASE)  # a quick test that spares other programs
+CLIENT_TYPES = {"read", "write", "cas", "txn", "readok", "writeok", "casok", "txnok"}
+PRE_VOTE_TYPE = re.compile("pre(request)?vote")
+REPLY_TYPE = re.compile(r"response|reply|(res|resp|rsp|result|ok|ack)\b")
+
+# Values of fields that are null or absent. Go's omitempty leaves out every zero value.
+DEFAULTS: dict[str, Any] = {
+    "term": 0,
+    "last_log_index": 0,
+    "last_log_term": 0,
+    "prev_log_index": 0,
+    "prev_log_term": 0,
+    "entries": [],
+    "success": False,
+}
+
+VOTING = "vote-once", "vote-persisted", "majority-vote"
+LOGS = "log-matching", "election-restriction", "leader-completeness", "no-truncation"
+TIMERS = "missing-heartbeats", "no-election"
+BACKTRACKING = "no-backtracking", "next-index-underflow"
+CAMPAIGNS = (*VOTING, "election-restriction", *TIMERS)
+EVERYTHING = (*get_args(RaftSafetyCode), *TIMERS, *BACKTRACKING)
+# The fields of each RPC message, and the checks that need them
+REQUIRED: list[tuple[type[Message], str, tuple[str, ...]]] = [
+    (RequestVote, "term", EVERYTHING),
+    (RequestVote, "last_log_index", ("election-restriction",)),
+    (RequestVote, "last_log_term", ("election-restriction",)),
+    (VoteResult, "vote_granted", VOTING),
+    (AppendEntries, "term", EVERYTHING),
+    (AppendEntries, "entries", (*LOGS, *BACKTRACKING, "commit-before-reply")),
+    (AppendEntries, "prev_log_index", (*LOGS, *BACKTRACKING)),
+    (AppendEntries, "prev_log_term", (*LOGS, *BACKTRACKING)),
+    (AppendResult, "success", ("no-truncation", "no-backtracking", "commit-before-reply")),
+]
+
+
+def parse(record: Record) -> tuple[list[Message], list[Finding]]:
+    """Returns a run's messages up to the first gap in the journal, and a note per ambiguity.
+
+    The "skipped" detail of a note lists the codes that must not be reported. Returns nothing unless
+    the nodes sent both RequestVote and AppendEntries.
+    """
+    if not any(RAFT_TEXT.search(envelope.body) for envelope in record.between_servers):
+        return [], []
+    normalized = list[Message]()
+    for envelope in record.messages:
+        is_internal = record.is_node(envelope.src) and record.is_node(envelope.dest)
+        if envelope.sent_at > record.gap[0] or (is_internal and not envelope.is_whole):
+            break
+        normalized.append(_normalize(envelope) if is_internal else Message(envelope))
+    messages = _classify(normalized)
+    if not {RequestVote, AppendEntries} <= {*map(type, messages)}:
+        return [], []
+    notes = [*_missing_fields(messages), *_ambiguous_messages(messages, record)]
+    return [*map(_complete, messages)], notes
+
+
+# Step 1: normalize the fields
+
+
+def _normalize(envelope: Envelope) -> Message:
+    """Sorts a message's fields into Raft's and the rest. Its "type" becomes lowercase words."""
+    message, type_names = Message(envelope), list[str]()
+    for parent, name, value in _leaves(envelope.content):
+        standard = _standard_name(parent + name) or _standard_name(name)
+        if standard == "type":
+            type_names.append(str(value))
+        elif standard and (value is None or FIELDS[standard][0] in (object, type(value))):
+            if standard == "term" and "term" not in message.fields:
+                type_names.append(parent)  # as in {"RequestVote": {"term": 1}}
+            message.fields[standard] = message.fields.get(standard) or value
+        else:
+            message.extras[name] = value
+    if "echo" in map(_squash, message.extras):  # raft.py, whose other fields are known to be safe
+        message.extras.clear()
+    message.fields["type"] = " ".join(filter(None, map(_squash, type_names)))
+    return message
+
+
+def _leaves(body: Body, parent: str = "") -> Iterator[tuple[str, str, Any]]:
+    """Yields (parent, name, value) for each field, flattening nested objects that hold a term.
+
+    Outer fields and shorter names come first, so that "term" takes precedence over "leader_term".
+    """
+    for name in sorted(body, key=lambda name: (isinstance(body[name], dict), len(name))):
+        value = body[name]
+        if isinstance(value, dict) and "term" in json.dumps(value).lower():
+            yield from _leaves(value, name)
+        else:
+            yield parent, name, value
+
+
+@lru_cache(maxsize=1024)
+def _standard_name(name: str) -> str | None:
+    """Returns the key of FIELDS that a field name stands for."""
+    patterns = {key: f"{OWNER}({spellings})" for key, (_, spellings) in FIELDS.items()}
+    return next((key for key in patterns if re.fullmatch(patterns[key], _squash(name))), None)
+
+
+def _squash(name: str) -> str:
+    return re.sub("[^a-z0-9]", "", name.lower())
+
+
+def _complete(message: Message) -> Message:
+    """Fills in the defaults and the terms of the entries."""
+    given = {name: value for name, value in message.fields.items() if value is not None}
+    fields = message.fields = DEFAULTS | given
+    # Without prev_log_index, the first entry could have index 0 or 1.
+    entries = fields["entries"] if "prev_log_index" in given else []
+    fields["entry_terms"] = [_entry_term(entry, message.term) for entry in entries]
+    return message
+
+
+def _entry_term(entry: Any, leader_term: int) -> int | None:
+    """Returns the term of an entry: its "term" field, or the only integer in an array."""
+    if isinstance(entry, dict):
+        entry = [value for name, value in entry.items() if _standard_name(name) == "term"]
+    numbers = [item for item in entry if type(item) is int] if isinstance(entry, list) else []
+    return numbers[0] if len(numbers) == 1 and numbers[0] <= leader_term else None
+
+
+# Step 2: classify the messages
+
+
+def _classify(normalized: Sequence[Message]) -> list[Message]:
+    """Returns each message as an instance of its class, linked to the request it replies to."""
+    shapes = defaultdict[str, set[str]](set)  # by type: the fields that any such message has
+    for message in normalized:
+        shapes[message.fields.get("type", "")].update(message.fields)
+    messages, requests = list[Message](), dict[tuple[str, str], Message | None]()
+    pre_votes = set[tuple[str, str]]()  # (candidate, voter)
+    for message in normalized:
+        envelope, fields, name = message.envelope, message.fields, message.fields.get("type", "")
+        message.request = requests.get((message.dest, str(envelope.in_reply_to)))
+        cls = _class_of(message, shapes[name])
+        if fields.get("pre_vote") or PRE_VOTE_TYPE.search(name):
+            cls = Opaque
+            pre_votes.add((message.src, message.dest))
+        elif cls is VoteResult and not message.request and "pre_vote" not in fields:
+            cls = Opaque if (message.dest, message.src) in pre_votes else cls
+        if cls in (VoteResult, AppendResult) and message.request:
+            fields.setdefault("term", message.request.fields.get("term"))
+        messages.append(cls(envelope, message.request, fields, message.extras))
+        if envelope.msg_id is not None:  # a reused msg_id makes replies ambiguous
+            id = message.src, str(envelope.msg_id)
+            requests[id] = None if id in requests else messages[-1]
+    return messages
+
+
+def _class_of(message: Message, shape: set[str]) -> type[Message]:
+    """Decides which RPC a message is. Its type takes precedence: some programs send all fields."""
+    name, request = message.fields.get("type", ""), type(message.request)
+    is_vote, is_append = "vote" in name, bool(re.search("append.*entr", name))
+    replies_to_rpc = request in (RequestVote, AppendEntries) and message.envelope.in_reply_to
+    if "snapshot" in name:
+        return Opaque
+    if name in CLIENT_TYPES or not ("term" in shape or is_vote or is_append or replies_to_rpc):
+        return Message
+    has_last = shape & {"last_log_index", "last_log_term"}
+    has_prev = shape & {"prev_log_index", "prev_log_term"} or shape >= {"entries", "leader_id"}
+    has_result = shape & {"vote_granted", "success"}
+    if replies_to_rpc or REPLY_TYPE.search(name) or (has_result and not (has_last or has_prev)):
+        if request is Opaque or not has_result or not ("term" in shape or message.request):
+            return Opaque
+        if is_vote or request is RequestVote or has_result == {"vote_granted"}:
+            field = "vote_granted" if "vote_granted" in shape else "success"
+            message.fields["vote_granted"] = message.fields.get(field) or False
+            return VoteResult
+        return AppendResult
+    if is_vote or (has_last and not has_prev and not is_append and "leader_id" not in shape):
+        return RequestVote
+    return AppendEntries if is_append or has_prev else Opaque
+
+
+# Step 3: find the ambiguities
+
+
+def _note(case: str, message: Message, skipped: Sequence[str], **details: Any) -> Finding:
+    details |= {"case": case, "type": message.envelope.type, "skipped": [*skipped]}
+    return Finding("raft-unchecked", "note", details=details)
+
+
+def _missing_fields(messages: Sequence[Message]) -> Iterator[Finding]:
+    """Yields a note for each field that no message of its class has, unless it changes nothing."""
+    skipped = set[str]()
+    for cls, field, checks in REQUIRED:
+        group = [message for message in messages if type(message) is cls]
+        if not any(field in message.fields for message in group) and not skipped >= {*checks}:
+            request = RequestVote if cls in (RequestVote, VoteResult) else AppendEntries
+            example = next(message for message in messages if type(message) is request)
+            case = "missing-field" if cls is request else "missing-reply-field"
+            yield _note(case, example, checks, field=field)
+            skipped.update(checks)
+
+
+def _ambiguous_messages(messages: Sequence[Message], record: Record) -> Iterator[Finding]:
+    """Yields a note if the RPCs may be relayed, belong to several groups, or include pre-votes."""
+    votes = [message for message in messages if isinstance(message, RequestVote)]
+    appends = [message for message in messages if isinstance(message, AppendEntries)]
+    for requests, field in (votes, "candidate_id"), (appends, "leader_id"):
+        for message in requests:
+            if record.is_node(node := str(message.fields.get(field))) and node != message.src:
+                yield _note("relayed", message, EVERYTHING, field=field)
+                return
+
+    # A group's id is the same in its elections and in its AppendEntries.
+    for name in _varying_extras(appends):
+        if _values(appends, name) & _values(votes, name) or GROUP_FIELD.search(name):
+            yield _note("groups", appends[0], EVERYTHING, field=name)
+            return
+    replication = [append for append in appends if "heartbeat" not in append.fields["type"]]
+    for group, checks in (replication, EVERYTHING), (votes, CAMPAIGNS):
+        for message in group:
+            if message.fields["type"] != group[0].fields["type"]:
+                yield _note("two-types", group[0], checks, other_type=message.envelope.type)
+                return
+    # A field that also varies in AppendEntries, but never has the same value, is a counter.
+    for name in sorted({*_varying_extras(votes)} - {*_varying_extras(appends)})[:1]:
+        yield _note("pre-votes", votes[0], CAMPAIGNS, field=name)
+
+
+def _varying_extras(messages: Sequence[Message]) -> list[str]:
+    """Returns the names of the unknown fields that do not have the same value in all messages."""
+    names = sorted({name for message in messages for name in message.extras})
+    return [name for name in names if len({str(each.extras.get(name)) for each in messages}) > 1]
+
+
+def _values(messages: Sequence[Message], name: str) -> set[tuple[str, str]]:
+    """Returns the (sender, value) pairs of an unknown field."""
+    return {(each.src, str(each.extras[name])) for each in messages if name in each.extras}

@@ -1,0 +1,238 @@
+"""Runs the search before, during and after the original test, and prints what it finds.
+
+The first counterexample is printed as soon as it is short enough to read. Shrinking continues in
+the background, and the smallest counterexample is printed with the verdict.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import shutil
+import tempfile
+import time
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from multiprocessing.connection import Connection
+from pathlib import Path
+
+from workbench.clock import SECOND, Interrupted, interruptible
+from workbench.model.options import launcher, to_argv
+from workbench.model.record import Record
+from workbench.report import trace
+from workbench.report.console import Console
+from workbench.report.html import page
+from workbench.search.engine import POLL_SECONDS, RERUNS, Request, Result, serve
+from workbench.search.trial import Counterexample, failure_of, truncated
+from workbench.search.workers import Background, shared_path_argument
+from workbench.store import run_files
+
+MIN_TEST_SECONDS = 10.0  # a shorter test would be over before a concurrent search found much
+HEAD_START_FRACTION = 1 / 6  # of the time limit, so that the wait stays small in comparison
+MAX_HEAD_START_SECONDS = 3.0
+MAX_TRIAL_SECONDS = 5.0  # while the original test is running
+# How long to keep shrinking after the original test. Its analysis and report need time too.
+MAX_SHRINK_SECONDS = 4.0
+SHORT_TRACE_LINES = 4  # a failure this short is not worth shrinking
+HEALTHY_OK_FRACTION = 0.9  # below this, the user has more urgent problems than rare bugs
+MAX_COMMAND_LENGTH = 1_000  # a longer command appears only in the report
+
+
+class Search:
+    """The search that accompanies one test. Call `before`, `beside` and `after`, in that order."""
+
+    def __init__(self, original: Record, console: Console) -> None:
+        self._original = original
+        self._console = console
+        self._engine: Background | None = None
+        self._result = Result()
+        self._printed: Counterexample | None = None
+        options = original.options
+        has_random_operations = options.rate > 0 and not options.may_reject_everything
+        self._is_enabled = (
+            run_files.wants_report() and options.search != 0 and has_random_operations
+        )
+        if self._is_enabled and (path := shared_path_argument(options)):
+            self._disable(path)
+
+    def before(self) -> None:
+        """Starts the search ahead of a long real-time test, and waits briefly for a result."""
+        options = self._original.options
+        if self._is_enabled and not options.simulate and options.time_limit >= MIN_TEST_SECONDS:
+            head_start = min(MAX_HEAD_START_SECONDS, HEAD_START_FRACTION * options.time_limit)
+            if self._request_short_trials(startup=None).poll(head_start):
+                self._receive_result()
+
+    async def beside(self) -> None:
+        """Receives results while a real-time test runs."""
+        startup = None
+        while self._engine:
+            if startup is None and (startup := _startup_seconds(self._original)) is not None:
+                self._request_short_trials(startup)
+            if self._engine.pipe.poll():
+                self._receive_result()
+            await asyncio.sleep(POLL_SECONDS)
+
+    def after(self) -> Counterexample | None:
+        """Finishes the search, and prints the counterexample or else the original test's trace.
+
+        The counterexample's files are saved in a subdirectory of the original test's.
+        """
+        record, console = self._original, self._console
+        original_trace = [] if self._result.counterexample else trace.format_failure(record)
+        user_has_left = record.metadata.interruption or console.write_error
+        if self._is_enabled and not user_has_left:
+            with suppress(Interrupted), interruptible():  # Ctrl-C stops only the search
+                self._finish(len(original_trace))
+        self._stop_engine()
+
+        example = self._result.counterexample
+        if not example:
+            if original_trace:
+                console.print("\n".join(["", *original_trace, ""]))
+            return None
+        self._print(example)
+        if not self._result.is_minimal:
+            console.print("Shrinking stopped early, so this counterexample may not be minimal.")
+        with suppress(OSError):
+            page.write(record.folder / run_files.COUNTEREXAMPLE_FOLDER)
+        return example
+
+    def _finish(self, original_trace_length: int) -> None:
+        """Looks for a counterexample if there is none yet, and shrinks it for a limited time."""
+        deadline = time.monotonic() + (self._original.options.search or MAX_SHRINK_SECONDS)
+        if not self._result.counterexample and self._should_search(original_trace_length):
+            self._search()
+        while self._engine and self._result.counterexample:
+            remaining = deadline - time.monotonic()
+            if remaining <= 0 or not self._engine.pipe.poll(remaining):
+                return
+            self._receive_result()
+
+    def _should_search(self, original_trace_length: int) -> bool:
+        record, options = self._original, self._original.options
+        if failure_of(record):
+            has_few_messages = len(record.messages) <= SHORT_TRACE_LINES
+            is_short = has_few_messages or 0 < original_trace_length <= SHORT_TRACE_LINES
+            return bool(record.steps) and not is_short
+        # --test-count already tries many seeds, so search only if --search asks for it.
+        return options.search is not None or (record.valid is True and options.test_count == 1)
+
+    def _search(self) -> None:
+        """Waits for the first counterexample, now that the original test's outcome is known."""
+        record, console, target = self._original, self._console, failure_of(self._original)
+        seconds = record.options.search or _default_search_seconds(record)
+        if not seconds:
+            if record.ok_fraction > HEALTHY_OK_FRACTION:
+                console.print("A passing run can miss rare bugs. Use --search 60 to look for them.")
+            return
+        goal = "a smaller counterexample" if target else "a counterexample"
+        console.print(f"Searching for {goal} for up to {seconds:g} s. Press Ctrl-C to skip.")
+        console.flush()
+        self._send(Request(truncated(record), _startup_seconds(record) or 0.0, seconds, target))
+        self._receive_result()
+        if self._is_enabled and self._result.trial_count and not self._result.counterexample:
+            console.print(f"No counterexample found in {self._result.trial_count:,} trials.")
+
+    # Communicating with the engine
+
+    def _request_short_trials(self, startup: float | None) -> Connection:
+        options = replace(self._original.options, time_limit=MAX_TRIAL_SECONDS)
+        return self._send(Request(options, startup))
+
+    def _send(self, request: Request) -> Connection:
+        """Sends a request to the engine, starting it if necessary. Returns the engine's pipe."""
+        if not self._engine:
+            # Keep the path short: nodes may create Unix sockets, whose path length is limited.
+            folder = Path(tempfile.mkdtemp(prefix="trial-"))
+            self._engine = Background(partial(serve, folder), folder)
+        with suppress(ConnectionError):
+            self._engine.pipe.send(request)
+        return self._engine.pipe
+
+    def _receive_result(self) -> None:
+        """Waits for the engine's next result and saves it. Prints it only if it is the first."""
+        assert self._engine
+        try:
+            result: Result = self._engine.pipe.recv()
+        except (EOFError, ConnectionError):  # the engine was killed
+            self._stop_engine()
+            return
+        if result.counterexample:
+            folder = self._original.folder / run_files.COUNTEREXAMPLE_FOLDER
+            shutil.rmtree(folder, ignore_errors=True)
+            with suppress(OSError):  # a full disk must not cost the user the verdict
+                shutil.copytree(result.counterexample.folder, folder)
+            if not self._printed:
+                self._print(result.counterexample)
+        self._result = result
+        if result.is_final:
+            self._stop_engine()
+        if result.shared_resource:
+            self._disable(result.shared_resource)
+
+    def _stop_engine(self) -> None:
+        if self._engine:
+            self._engine.stop()
+            self._engine = None
+
+    # Printing
+
+    def _disable(self, shared_resource: str) -> None:
+        self._is_enabled = False
+        text = f"not searching for counterexamples: concurrent trials would share {shared_resource}"
+        if "/" in shared_resource:
+            text += "; use {run} in a node argument to refer to each run's own directory"
+        self._console.info("workbench", text)
+
+    def _print(self, example: Counterexample) -> None:
+        """Prints a counterexample, unless the user has already seen it."""
+        record, previous = self._original, self._printed
+        if previous and previous.folder == example.folder:
+            return
+        self._printed, target = example, failure_of(record)
+        if previous:
+            heading = "The counterexample shrinks to:"
+        elif target and not example.failure.matches(target):
+            heading = "No trial reproduced this failure, but one failed differently:"
+        else:
+            heading = "Found a counterexample:"
+        text = f"{heading}\n{format_counterexample(example, record.folder)}"
+        if record.metadata.end:
+            self._console.print(text)
+            self._console.flush()
+        else:
+            self._console.alert(text)
+
+
+def format_counterexample(example: Counterexample, original_folder: Path) -> str:
+    """Returns the description and trace of a counterexample, and how to reproduce it."""
+    command = shlex.join([launcher(), "test", *to_argv(example.options)])
+    if len(command) >= MAX_COMMAND_LENGTH:
+        folder = original_folder.relative_to(Path.cwd()) / run_files.COUNTEREXAMPLE_FOLDER
+        command = f"See the command in {folder / page.FILE_NAME}."
+    if example.reproductions is None:
+        hint = f"To rerun this trial:\n{command}"
+    elif example.reproductions == RERUNS:
+        hint = f"To reproduce:\n{command}"
+    elif example.reproductions:
+        hint = f"To reproduce (failed in {example.reproductions} of {RERUNS} reruns):\n{command}"
+    else:
+        hint = f"This failure is intermittent: it did not recur in {RERUNS} reruns."
+    return "\n".join(
+        ["", example.description, "", *trace.format_trace(example.trace), "", hint, ""]
+    )
+
+
+def _default_search_seconds(record: Record) -> float:
+    """Returns how long to search after a test that has no --search."""
+    if record.valid is True:
+        return 5.0 if record.options.simulate else 0.0
+    return 10.0 if record.options.simulate else 15.0
+
+
+def _startup_seconds(record: Record) -> float | None:
+    """Returns the time until the first successful operation, or None if there was none."""
+    first_ok = next((op for op in record.history if op.type == "ok"), None)
+    return None if first_ok is None else (first_ok.time - record.metadata.start) / SECOND
