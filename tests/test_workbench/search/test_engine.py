@@ -147,6 +147,13 @@ def test_a_logged_traceback_is_only_a_strict_failure(
     assert strict_failure_of(run) == expected
 
 
+def test_too_few_transactions_are_not_a_strict_failure(tmp_path: Path) -> None:
+    args = "-w txn-list-append --time-limit 1 --operations '[0 0 :txn [[:append 1 1]]]'"
+    run = simulate(tmp_path, ROOT / "tests/nodes/txn.py", args)
+    check_run(run)
+    assert run.valid is None and strict_failure_of(run) is None
+
+
 @pytest.mark.parametrize(
     ("node", "bug", "expected"), [("broadcast", "no-gossip", True), ("kafka", "skip", False)]
 )

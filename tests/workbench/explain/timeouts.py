@@ -77,6 +77,8 @@ def traced_request(record: Record) -> Iterator[Finding]:
     request = call.request
     if not unanswered_requests(record) and (cause := _cause(record, timeout, request)):
         yield replace(cause, severity="note")
+        if cause.code == "node-unavailable":  # the request went no further
+            return
     route = _route(record, request, timeout.time)
     if call.reply:
         route.append(call.reply)

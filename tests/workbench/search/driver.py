@@ -34,7 +34,8 @@ MAX_HEAD_START_SECONDS = 3.0
 MAX_TRIAL_SECONDS = 5.0  # while the original test is running
 # How long to keep shrinking after the original test. Its analysis and report need time too.
 MAX_SHRINK_SECONDS = 4.0
-SHORT_TRACE_LINES = 4  # a failure this short is not worth shrinking
+READABLE_TRACE_LINES = 12
+SHORT_TRACE_LINES = 3  # a failure this short is not worth shrinking
 HEALTHY_OK_FRACTION = 0.9  # below this, the user has more urgent problems than rare bugs
 MAX_COMMAND_LENGTH = 1_000  # a longer command appears only in the report
 
@@ -48,6 +49,8 @@ class Search:
         self._engine: Background | None = None
         self._result = Result()
         self._printed: Counterexample | None = None
+        # If the original test's own trace is short, it serves as the first counterexample.
+        self._is_trace_readable = False
         options = original.options
         has_random_operations = options.rate > 0 and not options.may_reject_everything
         self._is_enabled = (
@@ -81,6 +84,9 @@ class Search:
         """
         record, console = self._original, self._console
         original_trace = [] if self._result.counterexample else trace.format_failure(record)
+        self._is_trace_readable = 0 < len(original_trace) <= READABLE_TRACE_LINES
+        if self._is_trace_readable:
+            self._print_trace(original_trace)
         user_has_left = record.metadata.interruption or console.write_error
         if self._is_enabled and not user_has_left:
             with suppress(Interrupted), interruptible():  # Ctrl-C stops only the search
@@ -89,8 +95,8 @@ class Search:
 
         example = self._result.counterexample
         if not example:
-            if original_trace:
-                console.print("\n".join(["", *original_trace, ""]))
+            if not self._is_trace_readable:
+                self._print_trace(original_trace)
             return None
         self._print(example)
         if not self._result.is_minimal:
@@ -122,7 +128,8 @@ class Search:
     def _search(self) -> None:
         """Waits for the first counterexample, now that the original test's outcome is known."""
         record, console, target = self._original, self._console, failure_of(self._original)
-        seconds = record.options.search or _default_search_seconds(record)
+        default = MAX_SHRINK_SECONDS if self._is_trace_readable else _default_search_seconds(record)
+        seconds = record.options.search or default
         if not seconds:
             if record.ok_fraction > HEALTHY_OK_FRACTION:
                 console.print("A passing run can miss rare bugs. Use --search 60 to look for them.")
@@ -164,7 +171,7 @@ class Search:
             shutil.rmtree(folder, ignore_errors=True)
             with suppress(OSError):  # a full disk must not cost the user the verdict
                 shutil.copytree(result.counterexample.folder, folder)
-            if not self._printed:
+            if not (self._printed or self._is_trace_readable):
                 self._print(result.counterexample)
         self._result = result
         if result.is_final:
@@ -185,6 +192,10 @@ class Search:
         if "/" in shared_resource:
             text += "; use {run} in a node argument to refer to each run's own directory"
         self._console.info("workbench", text)
+
+    def _print_trace(self, lines: list[str]) -> None:
+        if lines:
+            self._console.print("\n".join(["", *lines, ""]))
 
     def _print(self, example: Counterexample) -> None:
         """Prints a counterexample, unless the user has already seen it."""

@@ -42,7 +42,7 @@ TRIALS_PER_SIZE = 30  # until a trial fails, the size grows by one after this ma
 
 # The longest acceptable trace, by seconds since the first confirmed failure. A short trace is best,
 # but a long trace is better than a long wait.
-MAX_LINES_BY_SECONDS = {0: 4, 1: 12, 2: MAX_LINES, 10: math.inf}
+MAX_LINES_BY_SECONDS = {0: 4, 1: 12, 2: MAX_LINES, 3: math.inf}
 
 
 class Request(NamedTuple):
@@ -166,7 +166,7 @@ class Engine:
         if self._rerun_queue:
             candidate = self._rerun_queue.popleft()
             return self._without_shortcuts(candidate.example.options), candidate
-        if shrinker and self._rng.random() > GENERATE_PROBABILITY:
+        if shrinker and (self._best or self._rng.random() > GENERATE_PROBABILITY):
             if trial := shrinker.next_trial():
                 return trial, shrinker
             if shrinker not in self._running.values():  # none of its trials was smaller

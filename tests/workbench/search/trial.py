@@ -76,7 +76,8 @@ def strict_failure_of(record: Record) -> Failure | None:
         return failure
     if record.metadata.abort:
         return Failure(record.metadata.abort.code)
-    if record.valid is None and any(op.type == "ok" for op in client_events(record.history)):
+    has_ok = any(op.type == "ok" for op in client_events(record.history))
+    if record.valid is None and has_ok and record.anomalies != [EMPTY_GRAPH]:
         return Failure("unknown-verdict")
     return Failure("traceback") if any(errors_in_logs(record.folder)) else None
 
