@@ -28,16 +28,18 @@ from workbench.search.trial import Counterexample, failure_of, truncated
 from workbench.search.workers import Background, shared_path_argument
 from workbench.store import run_files
 
-MIN_TEST_SECONDS = 10.0  # a shorter test would be over before a concurrent search found much
-HEAD_START_FRACTION = 1 / 6  # of the time limit, so that the wait stays small in comparison
+MIN_TEST_SECONDS = 10.0  # a shorter test would end before a concurrent search could find a bug
+HEAD_START_FRACTION = 1 / 6  # the wait before the test, as a fraction of its time limit
 MAX_HEAD_START_SECONDS = 3.0
-MAX_TRIAL_SECONDS = 5.0  # while the original test is running
-# How long to keep shrinking after the original test. Its analysis and report need time too.
+MAX_TRIAL_SECONDS = 5.0  # a trial's time limit while the original test is running
+# How long to keep shrinking after the original test. This is kept short because checking the test
+# and writing its report also delay the verdict.
 MAX_SHRINK_SECONDS = 4.0
 READABLE_TRACE_LINES = 12
-SHORT_TRACE_LINES = 3  # a failure this short is not worth shrinking
-HEALTHY_OK_FRACTION = 0.9  # below this, the user has more urgent problems than rare bugs
-MAX_COMMAND_LENGTH = 1_000  # a longer command appears only in the report
+SHORT_TRACE_LINES = 3  # a failure whose trace is this short is not worth shrinking
+# Suggest --search only if more than this fraction of operations succeeded.
+HEALTHY_OK_FRACTION = 0.9
+MAX_COMMAND_LENGTH = 1_000  # a longer command is shown in the HTML report instead of the console
 
 
 class Search:
@@ -68,7 +70,7 @@ class Search:
                 self._receive_result()
 
     async def beside(self) -> None:
-        """Receives results while a real-time test runs."""
+        """Receives the engine's results while the original test runs in real time."""
         startup = None
         while self._engine:
             if startup is None and (startup := _startup_seconds(self._original)) is not None:
@@ -80,7 +82,7 @@ class Search:
     def after(self) -> Counterexample | None:
         """Finishes the search, and prints the counterexample or else the original test's trace.
 
-        The counterexample's files are saved in a subdirectory of the original test's.
+        The counterexample's files are saved in a subdirectory of the original test's directory.
         """
         record, console = self._original, self._console
         original_trace = [] if self._result.counterexample else trace.format_failure(record)
@@ -159,7 +161,7 @@ class Search:
         return self._engine.pipe
 
     def _receive_result(self) -> None:
-        """Waits for the engine's next result and saves it. Prints it only if it is the first."""
+        """Waits for the engine's next result and saves it. Prints only the first counterexample."""
         assert self._engine
         try:
             result: Result = self._engine.pipe.recv()
@@ -169,7 +171,7 @@ class Search:
         if result.counterexample:
             folder = self._original.folder / run_files.COUNTEREXAMPLE_FOLDER
             shutil.rmtree(folder, ignore_errors=True)
-            with suppress(OSError):  # a full disk must not cost the user the verdict
+            with suppress(OSError):  # the verdict must be printed even if the disk is full
                 shutil.copytree(result.counterexample.folder, folder)
             if not (self._printed or self._is_trace_readable):
                 self._print(result.counterexample)
@@ -237,13 +239,13 @@ def format_counterexample(example: Counterexample, original_folder: Path) -> str
 
 
 def _default_search_seconds(record: Record) -> float:
-    """Returns how long to search after a test that has no --search."""
+    """Returns how many seconds to search after the test if --search was not given."""
     if record.valid is True:
         return 5.0 if record.options.simulate else 0.0
     return 10.0 if record.options.simulate else 15.0
 
 
 def _startup_seconds(record: Record) -> float | None:
-    """Returns the time until the first successful operation, or None if there was none."""
+    """Returns the seconds until the first successful operation, or None if none succeeded."""
     first_ok = next((op for op in record.history if op.type == "ok"), None)
     return None if first_ok is None else (first_ok.time - record.metadata.start) / SECOND

@@ -31,17 +31,17 @@ from workbench.search.trial import INVALID, Counterexample, Failure, run_trial
 from workbench.workloads import WORKLOADS
 
 POLL_SECONDS = 0.03
-MAX_PARALLEL_TRIALS = 24  # more than there are cores, because real-time trials mostly sleep
-RERUNS = 3  # real nodes are not deterministic
+MAX_PARALLEL_TRIALS = 24  # exceeds the core count because real-time trials are mostly idle
+RERUNS = 3  # reruns per counterexample; real nodes are not deterministic
 CONFIRM_INTERVAL_SECONDS = 1.0  # confirming every counterexample would leave no time to shrink
 
-GENERATE_PROBABILITY = 0.25  # while shrinking; a fresh trial may be smaller still
+GENERATE_PROBABILITY = 0.25  # the chance of trying a new random trial instead of shrinking
 REAL_NODES_PROBABILITY = 0.2  # some bugs do not appear in a simulation
 SHORT_RECOVERY_SECONDS = 1.0
-TRIALS_PER_SIZE = 30  # until a trial fails, the size grows by one after this many
+TRIALS_PER_SIZE = 30  # until a trial fails, the minimum size grows by one per this many trials
 
-# The longest acceptable trace, by seconds since the first confirmed failure. A short trace is best,
-# but a long trace is better than a long wait.
+# Maps the seconds since the first confirmed failure to the longest acceptable trace, in lines. The
+# limit is relaxed over time so that the user does not wait long for a short trace.
 MAX_LINES_BY_SECONDS = {0: 4, 1: 12, 2: MAX_LINES, 3: math.inf}
 
 
@@ -55,7 +55,7 @@ class Request(NamedTuple):
 
 
 class Result(NamedTuple):
-    """The state of a search. One is sent for each smaller counterexample, and one at the end."""
+    """The state of a search, sent after each smaller counterexample and when the search ends."""
 
     counterexample: Counterexample | None = None
     trial_count: int = 0
@@ -69,22 +69,25 @@ class Candidate:
     """A counterexample that is being rerun."""
 
     example: Counterexample
-    reruns: list[Counterexample | None] = field(default_factory=list)  # None for one that passed
+    reruns: list[Counterexample | None] = field(default_factory=list)  # None if the rerun passed
 
 
 def serve(folder: Path, pipe: Connection) -> None:
     """The main function of the search process: receives `Request`s, and sends `Result`s."""
     for result in Engine(folder, pipe.recv()).run(pipe):
         pipe.send(result)
-    pipe.recv()  # wait to be killed, along with the trials that are still running
+    pipe.recv()  # block until the parent kills this process and its running trials
 
 
 class Engine:
-    """Runs trials in parallel, in subdirectories of `folder`. A counterexample has three stages:
+    """Runs trials in parallel, in subdirectories of `folder`.
 
-    1. It is shrunk, until a smaller one replaces it.
+    A counterexample goes through three stages:
+
+    1. It is shrunk until a smaller counterexample replaces it.
     2. Once it is small enough, fully shrunk, or due for confirmation, it is rerun as a candidate.
-    3. Unless the reruns reject it, it competes to be the best counterexample, which is the result.
+    3. Unless the reruns reject it, it is compared with the best counterexample so far. The better
+       of the two becomes the result of the search.
     """
 
     def __init__(self, folder: Path, request: Request) -> None:
@@ -99,10 +102,11 @@ class Engine:
         self._last_candidate: Counterexample | None = None
         self._next_confirmation_at = 0.0
         self._rerun_queue = deque[Candidate]()
-        # Each trial in progress, with the candidate that it reruns or the shrinker that made it
+        # Maps each running trial to the candidate that it reruns or the shrinker that produced it.
         self._running = dict[Future[Counterexample | None], Candidate | Shrinker | None]()
         self._best: Counterexample | None = None
-        self._minimal_op_count = -1  # of the last counterexample that no pass could shrink
+        # The number of operations in the last fully shrunk counterexample.
+        self._minimal_op_count = -1
 
     def _apply(self, request: Request) -> None:
         self._original = as_trial(request.original)
@@ -147,7 +151,10 @@ class Engine:
         return any(isinstance(origin, Candidate) for origin in origins)
 
     def _fallback(self) -> Counterexample | None:
-        """Returns the counterexample that there was no time to rerun, unless it is unconfirmed."""
+        """Returns the counterexample that is still being shrunk, or None if it is unconfirmed.
+
+        This is the result if the search ends before any counterexample has been rerun.
+        """
         if not self._shrinker or self._is_unconfirmed(self._shrinker.example):
             return None
         example = self._shrinker.example
@@ -169,7 +176,7 @@ class Engine:
         if shrinker and (self._best or self._rng.random() > GENERATE_PROBABILITY):
             if trial := shrinker.next_trial():
                 return trial, shrinker
-            if shrinker not in self._running.values():  # none of its trials was smaller
+            if shrinker not in self._running.values():  # all of the shrinker's trials have finished
                 self._on_fully_shrunk(shrinker.example)
         return self._generate(), None
 
@@ -180,7 +187,10 @@ class Engine:
             self._queue_reruns(example)
 
     def _is_due_for_reruns(self, example: Counterexample) -> bool:
-        """Reruns are slow, so they start before shrinking ends, but at a limited rate."""
+        """Whether to rerun `example` now instead of waiting until it is fully shrunk.
+
+        Reruns are slow, so they overlap with shrinking, but they start at a limited rate.
+        """
         is_due = time.monotonic() >= self._next_confirmation_at
         if self._is_unconfirmed(example):
             return is_due
@@ -194,7 +204,7 @@ class Engine:
             self._rerun_queue += [Candidate(example)] * RERUNS
 
     def _generate(self) -> Options:
-        """Returns a new trial. As long as nothing has failed, every second one grows in size."""
+        """Returns a random trial. Until a trial fails, every other trial has a growing size."""
         should_grow = not (self._best or self._shrinker) and self._trial_count % 2 == 1
         min_size = 1 + self._trial_count / TRIALS_PER_SIZE if should_grow else 1
         base = self._with_shortcut(self._original)
@@ -217,7 +227,7 @@ class Engine:
     # Handling the outcome of a trial
 
     def _on_trial_done(self, example: Counterexample | None, origin: object) -> None:
-        """`example` is None if the trial passed."""
+        """Handles the outcome of a trial. `example` is None if the trial passed."""
         if example and self._is_relevant(example):
             self._on_counterexample(example)
         if isinstance(origin, Candidate):
@@ -257,7 +267,11 @@ class Engine:
     # Evaluating counterexamples
 
     def _is_relevant(self, example: Counterexample) -> bool:
-        """Ignores nodes that fail before serving any request. The original test reports that."""
+        """Whether a failure is worth shrinking.
+
+        A node that fails before serving any request is ignored, because the original test reports
+        that failure.
+        """
         has_served = self._startup is not None and bool(example.ops)
         return example.failure.kind == INVALID or has_served
 

@@ -1,8 +1,8 @@
 """Generates random trials from the original test.
 
 Nodes that are correct under the original test must pass every trial. So a trial never has more
-nodes than the original, or other kinds of faults. It may have a higher latency, because Maelstrom
-does not guarantee the order in which messages arrive.
+nodes than the original test, and never adds a new kind of fault. A trial may have a higher latency,
+because Maelstrom does not guarantee the order in which messages arrive.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from workbench.workloads import WORKLOADS
 
 SEEDS = 100_000
 MAX_SIZE = 30
-QUICK_SIZE = 4  # smaller trials last less than a second
-# No message takes more than twice the mean. Longer delays could exceed a node's own timeouts.
+QUICK_SIZE = 4  # trials below this size run for less than a second, excluding startup and faults
+# A trial delays a message by at most twice its mean latency. Longer delays could trigger the nodes'
+# own timeouts.
 MEAN_LATENCIES_MS = 5.0, 20.0, 50.0
 
 NEW_LATENCY_PROBABILITY = 0.6
@@ -45,7 +46,7 @@ def as_trial(original: Options) -> Options:
         log_net_recv=False,
         notes=(),
         command=(),
-        data_dirs=original.has_data_dirs,  # the nodes expect them even in a trial without kills
+        data_dirs=original.has_data_dirs,  # nodes expect their data directories even without kills
     )
 
 
@@ -64,9 +65,9 @@ def can_simulate_trials(original: Options) -> bool:
 def generate(original: Options, rng: Random, startup: float = 0, min_size: float = 1) -> Options:
     """Returns a random trial.
 
-    The number of operations grows with a random size, which exceeds n times `min_size` with
-    probability 1/n. `startup` is how many seconds the nodes need before they can serve requests,
-    for example to elect a leader.
+    The number of operations grows with a random size. The size is heavy-tailed: it exceeds n times
+    `min_size` with probability 1/n. `startup` is how many seconds the nodes need before they can
+    serve requests, for example to elect a leader.
     """
     size = min(MAX_SIZE, min_size / (1 - rng.random()))
     trial = original

@@ -1,8 +1,8 @@
 """Shrinks a counterexample.
 
-A shrink pass yields trials that are each simpler than the counterexample in one respect. Passes
-run nothing themselves: the engine runs the trials, and starts a new `Shrinker` whenever one of them
-yields a smaller counterexample. To add a pass, write a generator and list it in PASSES.
+A shrink pass yields trials that are each simpler than the counterexample in one respect. The engine
+runs these trials, and starts a new `Shrinker` whenever a trial produces a smaller counterexample.
+To add a pass, write a generator and list it in PASSES.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from workbench.search.generate import SEEDS
 from workbench.search.trial import MIN_SECONDS, Counterexample, rounded
 from workbench.workloads import WORKLOADS
 
-# Options that a failure may not depend on, and that a correct node does not rely on
+# Options that shrinking tries to reset to their defaults. A correct node does not rely on them.
 OPTIONAL_OPTIONS = (
     "latency",
     "latency_dist",
@@ -33,7 +33,7 @@ OPTIONAL_OPTIONS = (
 
 
 def remove_all_operations(example: Counterexample) -> Iterator[Options]:
-    """Nodes can fail without any requests, for example by electing two leaders."""
+    """Removes every operation. Nodes can fail without requests, such as by electing two leaders."""
     if example.ops:
         yield replace(example.replay, schedule="", rate=0)
 
@@ -91,7 +91,7 @@ def remove_micro_operations(example: Counterexample) -> Iterator[Options]:
 
 
 def reset_options(example: Counterexample) -> Iterator[Options]:
-    """Shortens the command that reproduces the counterexample."""
+    """Resets options to their defaults, to shorten the command that reproduces the failure."""
     if example.replay != example.options:
         yield example.replay
     for name in OPTIONAL_OPTIONS:
@@ -99,7 +99,7 @@ def reset_options(example: Counterexample) -> Iterator[Options]:
             yield replace(example.replay, **{name: DEFAULTS[name]})
 
 
-# The passes that remove the most come first.
+# The passes with the largest reductions come first.
 PASSES = (
     remove_all_operations,
     remove_faults,
@@ -115,10 +115,11 @@ PASSES = (
 
 
 class Shrinker:
-    """Hands out the trials of all passes for one counterexample.
+    """Produces the trials of all shrink passes for one counterexample.
 
-    The first `postpone` trials are moved to the end. The engine passes the number that it tried on
-    the previous counterexample: those reductions did not work there, and are unlikely to work now.
+    The first `postpone` trials are moved to the end. The engine sets `postpone` to the number of
+    trials that it tried on the previous counterexample, because reductions that did not work on
+    that counterexample are unlikely to work on this one.
     """
 
     def __init__(self, example: Counterexample, rng: Random, postpone: int = 0) -> None:
@@ -136,7 +137,7 @@ class Shrinker:
     def _all_trials(self, rng: Random, postpone: int) -> Iterator[Options]:
         yield from islice(self._run_passes(), postpone, None)
         yield from islice(self._run_passes(), postpone)
-        # A reduction also changes the timing, so it may fail again under another seed.
+        # A reduction also changes the timing, which can hide the bug. Retry each with a new seed.
         for trial in self._run_passes():
             yield replace(trial, seed=rng.randrange(SEEDS))
 
@@ -150,7 +151,7 @@ def _with_ops(example: Counterexample, ops: Iterable[ScheduledOp]) -> Options:
 
 
 def _rescheduled(example: Counterexample, skip: float = 0, speed: float = 1) -> Options:
-    """Returns the replay without its first `skip` seconds, and `speed` times as fast."""
+    """Returns the replay with its first `skip` seconds removed, sped up by a factor of `speed`."""
     ops = [op._replace(time=max(0, op.time - skip) / speed) for op in example.ops]
     return replace(
         _with_ops(example, ops),

@@ -35,7 +35,6 @@ from workbench.store.run_files import write_results, write_run
 INVALID = "invalid-history"
 NODE_ABORTS: set[Code] = {"malformed-reply", "node-exited", "setup-timeout"}
 ERROR_NAME = re.compile(r"\w+(?:Error|Exception)\b|panic: [\w ]+")
-# Elle reports this if no transaction depends on another, which is normal in a short or faulty run.
 
 
 class Failure(NamedTuple):
@@ -45,7 +44,7 @@ class Failure(NamedTuple):
     symptoms: Collection[str] = ()  # the checker's anomalies, or the errors that a node printed
 
     def matches(self, other: Failure) -> bool:
-        """Whether this has the same kind as `other`, and one of its symptoms if it has any."""
+        """Whether the failures have the same kind and, if `other` has symptoms, share one."""
         shares_symptom = any(symptom in other.symptoms for symptom in self.symptoms)
         return self.kind == other.kind and (shares_symptom or not other.symptoms)
 
@@ -56,7 +55,7 @@ def failure_of(record: Record) -> Failure | None:
     Low availability does not count: correct nodes may reject every operation of a short run.
     """
     if violation := record.metadata.violation:
-        # The program may address a node that exists only in the original test.
+        # The program may hard-code the id of a node that the trial's smaller cluster lacks.
         is_excused = record.options.trial and violation.code == "unknown-destination"
         return None if is_excused else Failure(violation.code)
     if abort := record.metadata.abort:
@@ -70,7 +69,7 @@ def failure_of(record: Record) -> Failure | None:
 def strict_failure_of(record: Record) -> Failure | None:
     """Like `failure_of`, but also counts any abort, an unknown verdict, and a logged traceback.
 
-    These do not prove that the nodes are incorrect, but a soak should never see them.
+    These outcomes do not prove that the nodes are incorrect, but a soak test treats them as errors.
     """
     if failure := failure_of(record):
         return failure
@@ -94,9 +93,9 @@ def describe(record: Record) -> str:
 MAX_MESSAGES = 10_000
 MAX_CPU_WAIT_SECONDS = 0.5
 MIN_SECONDS = 0.1  # real nodes cannot reproduce timing that is finer than this
-# Final reads can report these merely because the nodes had too little time to recover.
+# The final reads can show these anomalies merely because the nodes had too little time to recover.
 RECOVERY_ANOMALIES = {"errors", "lost", "lost-write", "unseen"}
-# These have no effect with --operations, so resetting them shortens the command.
+# These options have no effect with --operations, so they are reset to shorten the command.
 GENERATOR_OPTIONS = "rate", "key_count", "max_txn_length", "max_writes_per_key"
 
 
@@ -108,11 +107,11 @@ class Counterexample(NamedTuple):
     failure: Failure
     description: str
     trace: list[Line]
-    ops: list[ScheduledOp]  # those that started before the failure, excluding final reads
+    ops: list[ScheduledOp]  # the operations started before the failure, excluding final reads
     witness: list[ScheduledOp]  # the subset of `ops` that the checker cites
     replay: Options  # a trial that runs exactly `ops`, and stops after the failure
-    depends_on_recovery: bool  # whether a longer recovery period could make it pass
-    reproductions: int | None = None  # reruns that failed the same way; None if it was not rerun
+    depends_on_recovery: bool  # whether a longer recovery period could make the trial pass
+    reproductions: int | None = None  # how many reruns failed the same way; None if not rerun
 
     @property
     def size(self) -> tuple[float, ...]:
@@ -189,7 +188,10 @@ def _counterexample(record: Record, failure: Failure) -> Counterexample:
 
 
 def _witness(record: Record, ops: Sequence[ScheduledOp]) -> list[ScheduledOp]:
-    """Returns those of `ops` that the checker cites. The nth op is the nth client invocation."""
+    """Returns the subset of `ops` that the checker cites as evidence.
+
+    The nth element of `ops` corresponds to the nth client invocation in the history.
+    """
     cited = {pair.invocation.index for pair in witness.operations(record)}
     invocations = (event for event in client_events(record.history) if event.type == "invoke")
     return [op for op, event in zip(ops, invocations, strict=False) if event.index in cited]

@@ -1,7 +1,7 @@
 """Runs many trials at once, without disturbing the original test or each other.
 
-Memory, load and open files are read from Linux's /proc. Without it, trials start at a fixed pace,
-and shared resources are detected only in the nodes' arguments.
+Memory, load and open files are read from Linux's /proc. On systems without /proc, trials start at a
+fixed rate, and shared resources are detected only in the nodes' arguments.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ def pool(size: int = 0) -> ProcessPoolExecutor:
 
 
 class Background:
-    """Runs `work(pipe)` in a child process at idle priority. `self.pipe` is the other end.
+    """Runs `work(pipe)` in a child process at idle priority.
 
-    `stop()` kills the child and everything that it started, and removes `folder`. The same happens
-    when this process exits.
+    `self.pipe` is the parent's end of the pipe. `stop()` kills the child and all its descendants,
+    and removes `folder`. The same cleanup runs when the parent exits.
     """
 
     def __init__(self, work: Callable[[Connection], object], folder: Path | None = None) -> None:
-        guard()  # must exist before the fork, so that the child can register with it
+        guard()  # start the guard before forking, so that the child can register with it
         node_guard = Guard(folder)
         self.pipe, child_pipe = FORK.Pipe()
         process = FORK.Process(target=_child_main, args=(work, child_pipe, node_guard))
@@ -53,7 +53,8 @@ class Background:
 
 
 def _child_main(work: Callable[[Connection], object], pipe: Connection, node_guard: Guard) -> None:
-    # The parent's guard kills this process. The nodes that it starts go to their own guard.
+    # Register this process with the parent's guard. The nodes that this process starts are
+    # registered with `node_guard` instead.
     guard().register_self()
     guard().detach()
     guards.append(node_guard)
@@ -79,14 +80,15 @@ def _kill(process: ForkProcess, node_guard: Guard) -> None:
 MEMORY_BUDGET = 1 << 30  # bytes, for all trials together
 LARGE_TRIAL_BYTES = MEMORY_BUDGET / 4
 SETTLE_SECONDS = 0.2  # a trial allocates most of its memory within this time
-BUSY_INTERVAL_SECONDS = 0.5  # between trials, while no core is idle
+BUSY_INTERVAL_SECONDS = 0.5  # the delay between starting trials while no core is idle
 
 
 class Throttle:
     """Starts a trial only when the machine has the memory and an idle core for it.
 
-    Nodes can be large (three JVMs, say), and take a moment to allocate their memory. So the first
-    trial is measured before the second one starts. If it was large, all trials are spaced out.
+    Nodes can use a lot of memory (three JVMs, for example), and take a moment to allocate it. So
+    the first trial's memory use is measured before the second trial starts. If it is high, each
+    later trial also gets time to allocate its memory before the next one starts.
     """
 
     def __init__(self) -> None:
@@ -98,7 +100,8 @@ class Throttle:
     def admit(self, running: int, is_urgent: bool) -> bool:
         """Returns whether another trial may start, and if so, counts it as started.
 
-        One trial may always run. An urgent trial does not wait for an idle core.
+        A trial is always admitted if no other is running. An urgent trial does not wait for an idle
+        core.
         """
         used = self._initially_available - _available_memory()
         elapsed = time.monotonic() - self._last_admitted_at
@@ -133,7 +136,7 @@ def _available_memory() -> int:
 # Shared resources. If the nodes of several trials use the same file or port, they interfere with
 # each other, and their failures prove nothing.
 
-MAX_SCANS = 5  # a scan is slow, so only the first trials are checked
+MAX_SCANS = 5  # scanning /proc is slow, so only the first trials are checked
 SCAN_INTERVAL_SECONDS = 0.4
 TCP_LISTEN = "0A"  # a socket state in /proc/net/tcp
 FIRST_EPHEMERAL_PORT = 32768
@@ -151,7 +154,8 @@ class SharingDetector:
         self._folder = folder
         self._scans = 0 if (PROC / "self/fd").is_dir() else MAX_SCANS
         self._started_at = time.monotonic()
-        self._first_writer = dict[str, Path]()  # file -> the directory of a trial
+        # Maps a file to the directory of the first trial seen writing it.
+        self._first_writer = dict[str, Path]()
 
     def poll(self) -> str | None:
         """Returns a fixed port that a node listens on, or a file that several trials write."""
