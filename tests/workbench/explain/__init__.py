@@ -4,8 +4,8 @@
     timeouts    why a request got no reply
     outcomes    the reasons for the verdict, failed operations, and performance
 
-An explainer is a function from a record to findings. Explainers never guess: a finding must hold
-for any node, in any language.
+An explainer is a function from a record to findings. Explainers never guess: a finding states only
+what the record proves, however the nodes are implemented.
 """
 
 from __future__ import annotations
@@ -48,8 +48,8 @@ EXPLAINERS: tuple[Explainer, ...] = (
 def explain(record: Record) -> list[Finding]:
     """Returns the findings for a run, most important first.
 
-    After Ctrl-C, returns the findings so far. If some of the run's files are missing, returns only
-    the findings that were saved in its results.
+    After Ctrl-C, returns the findings collected so far. If some of the run's files are unreadable,
+    returns only the findings that were saved in the run's results.
     """
     if record.unreadable_files:
         return outcomes.from_results(record.results)
@@ -61,7 +61,7 @@ def explain(record: Record) -> list[Finding]:
 
 
 def _run_safely(explainer: Explainer, record: Record) -> Iterator[Finding]:
-    """Runs an explainer. An exception is only logged, so that the run still gets its verdict."""
+    """Runs an explainer, and logs any exception so that the run still gets a verdict."""
     try:
         yield from explainer(record)
     except Exception as error:

@@ -21,16 +21,16 @@ from workbench.store import node_log
 from workbench.workloads import workload_of
 
 MAX_LOGGED_ERRORS = 3
-# How Maelstrom's services word error 22. Only this text reveals the stored value.
+# The text of error 22 from Maelstrom's services. No other field reveals the stored value.
 CAS_ERROR_TEXT = re.compile("current value (.*) is not (.*)")
-# A storm is one message that is repeated on one link at more than both of these rates.
+# A message storm is one message repeated on one link at a rate that exceeds both of these limits.
 STORM_PER_SECOND = 100
 STORM_PER_OPERATION = 10
-FLOOD_PER_SECOND = 5_000  # total traffic at which real processes may fall behind
+FLOOD_PER_SECOND = 5_000  # above this total message rate, real processes may fall behind
 
 
 def raft_violations(record: Record) -> Iterator[Finding]:
-    """Yields the findings of the Raft checker, unless --strict made them the verdict's reason."""
+    """Yields the Raft checker's findings, except a violation that --strict already reports."""
     violation = record.metadata.violation
     for finding in raft.check(record, workload_of(record.options).is_linearizable):
         if not (violation and violation.code == finding.code):
@@ -43,13 +43,13 @@ def protocol_warnings(record: Record) -> list[Finding]:
 
 
 def _promoted(record: Record, finding: Finding) -> Finding:
-    """Turns a warning into a cause if the run is invalid."""
+    """Raises a finding's severity from "warning" to "cause" if the run is invalid."""
     is_warning = finding.severity == "warning"
     return replace(finding, severity=record.cause_or("warning")) if is_warning else finding
 
 
 def logged_errors(record: Record) -> Iterator[Finding]:
-    """Yields the errors that nodes logged. In an invalid run they are causes."""
+    """Yields the errors that nodes logged, with severity "cause" if the run is invalid."""
     for finding in errors_in_logs(record.folder, record.metadata.abort):
         yield replace(finding, severity=record.cause_or("note"))
 
@@ -59,7 +59,8 @@ def errors_in_logs(folder: Path, abort: Finding | None = None) -> Iterator[Findi
 
     Errors at the same location that differ only in their numbers are counted as one.
     """
-    groups: dict[tuple[str, str], tuple[str, Counter[str]]] = {}  # first error, counts by node
+    # Maps (masked error, location) to the first such error and its counts by node.
+    groups: dict[tuple[str, str], tuple[str, Counter[str]]] = {}
     for log in sorted((folder / "node-logs").iterdir()):
         lines = (
             text for _, text in node_log.read(log) if not text.startswith(node_log.MARK_PREFIX)
@@ -104,7 +105,7 @@ def _unsupported_request(call: Call, severity: Severity, case: str) -> Finding:
 
 
 def _error_of(call: Call) -> Body:
-    """Returns the body of a call's reply if that is an error, else {}."""
+    """Returns the body of a call's error reply, or {} if the call has no error reply."""
     return call.reply.content if call.reply and call.reply.type == "error" else {}
 
 
@@ -127,7 +128,7 @@ def cas_type_mismatches(record: Record) -> list[Finding]:
 
 
 def isolated_nodes(record: Record) -> Iterator[Finding]:
-    """Reports nodes that must share state, but communicate neither directly nor via a service."""
+    """Reports nodes that need to share state but never communicate, directly or via a service."""
     nodes = record.options.node_ids
     must_share_state = len(nodes) > 1 and workload_of(record.options).is_stateful
     if not (must_share_state and record.history and record.is_whole) or record.metadata.early_end:

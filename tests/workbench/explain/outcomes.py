@@ -24,15 +24,15 @@ from workbench.model.verdict import Results, get_in, invalid_parts
 from workbench.workloads import client_timeout, expected_reply, workload_of
 
 TIMEOUT_ERRORS = (NET_TIMEOUT, f"{INDETERMINATE_PREFIX}Client read timeout")
-# Errors that a healthy store returns because of its contents, such as key-does-not-exist.
+# Errors that a correct store returns in normal operation, such as key-does-not-exist.
 DATA_ERRORS = {Keyword(ERRORS[code][0]) for code in (20, 21, 22)}
 ERROR_CODES: dict[object, str] = {name: str(code) for code, (name, _) in ERRORS.items()}
-MAX_REASONS = 4  # results.edn has the rest
+MAX_REASONS = 4  # further reasons appear only in results.edn
 MIN_FAILURES_TO_ALERT = 3
 WARM_UP = 5 * SECOND  # a correct cluster may fail requests until it has elected a leader
 MAX_FAILURE_FRACTION = 0.1
-MIN_NO_MAJORITY_FRACTION = 0.5  # of --time-limit
-MIN_RATE_FRACTION = 0.8  # of --rate
+MIN_NO_MAJORITY_FRACTION = 0.5  # a fraction of --time-limit
+MIN_RATE_FRACTION = 0.8  # a fraction of --rate
 # The goals of Fly.io's broadcast challenges, for 25 nodes and 100 ms of latency. They are exclusive
 # upper bounds on the messages between servers per operation, and on the stable latencies in ms.
 CHALLENGE_GOALS = {
@@ -42,7 +42,7 @@ CHALLENGE_GOALS = {
 
 
 def verdict_reasons(record: Record) -> Iterator[Finding]:
-    """Yields what stopped the run, if anything, and then the checker's findings."""
+    """Yields the reason why the run stopped early, if it did, and then the checker's findings."""
     metadata = record.metadata
     for finding in filter(None, [metadata.violation, metadata.abort, metadata.interruption]):
         yield replace(finding, severity="reason")
@@ -50,7 +50,7 @@ def verdict_reasons(record: Record) -> Iterator[Finding]:
             yield Finding("strict-mode", "note")
     findings = [finding for finding in metadata.checker_findings if finding != metadata.violation]
     if metadata.violation or metadata.abort:
-        # The early stop already explains complaints about an incomplete history.
+        # Drop findings that cite no events: they only reflect that the history is incomplete.
         findings = [finding for finding in findings if finding.events]
     if record.validity("stats") is False:  # `never_ok` reports this
         findings = [finding for finding in findings if finding.code != "no-ok-operations"]
@@ -61,7 +61,10 @@ def verdict_reasons(record: Record) -> Iterator[Finding]:
 
 
 def from_results(results: Results) -> list[Finding]:
-    """Returns the findings saved in results.edn or, for Maelstrom's results, the invalid parts."""
+    """Returns the findings saved in results.edn.
+
+    Results written by Maelstrom have no findings, so their invalid parts are reported instead.
+    """
     forms = get_in(results, "findings") or ()
     findings = [Finding.from_edn(form) for form in forms if get_in(form, "code")]
     return findings or list(invalid_parts(results))
@@ -71,7 +74,7 @@ def from_results(results: Results) -> list[Finding]:
 
 
 def never_ok(record: Record) -> Iterator[Finding]:
-    """Reports each kind of operation that never succeeded, and a missed --availability."""
+    """Reports each kind of operation that never succeeded, and failure to meet --availability."""
     is_exempt_trial = record.options.may_reject_everything and record.validity("stats")
     if record.metadata.early_end or is_exempt_trial:
         return
@@ -89,9 +92,10 @@ def never_ok(record: Record) -> Iterator[Finding]:
 
 
 def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Finding:
-    """Builds the finding for one kind of operation, or for all of them if `kind` is empty."""
+    """Builds the "never-ok" finding for one kind of operation, or all kinds if `kind` is empty."""
     calls = (record.last_call_of(op) for op in events if op.type in ("fail", "info"))
-    # The expected reply is of no use to a node that understood the request and refused it.
+    # Skip requests that the node understood and rejected: showing the expected reply would not
+    # help.
     requests = (call.request for call in calls if call and not _was_refused(call))
     request = next((request for request in requests if request.content), None)
     details = {
@@ -109,10 +113,14 @@ def _was_refused(call: Call) -> bool:
 
 
 def no_majority(record: Record) -> Iterator[Finding]:
-    """Reports partitions that prevented a majority for most of a run with too few successes."""
+    """Reports that partitions prevented a majority for most of the run.
+
+    Applies only if the run has too few successful operations to be valid.
+    """
     if record.metadata.early_end or (record.validity("stats") and record.validity("availability")):
         return
-    # A partition starts with two events. The first has its kind, and the second its grudge.
+    # Starting a partition logs two events: the first holds the partition's kind, and the second
+    # holds its grudge.
     events = [op for op in record.history if op.f in ("start-partition", "stop-partition")]
     spans = [
         (stop.time - start.time, kind.value.name)
@@ -139,8 +147,8 @@ def _allows_majority(grudge: Mapping[str, Container[str]], nodes: Sequence[str])
 def never_ok_so_far(record: Record) -> list[Finding]:
     """Like `never_ok`, for a test that is still running.
 
-    During the warm-up or under faults a correct node may fail requests, so only malformed replies
-    count then.
+    A correct node may fail requests during the warm-up or when faults are enabled. In those cases,
+    only malformed replies count as failures.
     """
     events = client_events(record.history)
     ok_kinds = {op.f for op in events if op.type == "ok"} | workload_of(record.options).may_all_fail
@@ -171,10 +179,11 @@ def _is_failure(op: Op) -> bool:
 
 
 def _failure_details(record: Record, events: Sequence[Op]) -> dict[str, Any]:
-    """Counts the ways in which operations failed.
+    """Counts the failed operations by outcome.
 
-    "outcomes" has a row [count, kind, code, text] for each, most common first. The kind is
-    "timeout", "malformed" or "error". An error has its code and its first text, both as JSON.
+    The "outcomes" entry has one row [count, kind, code, text] per outcome, most common first. The
+    kind is "timeout", "malformed" or "error". For an error, the row holds the error code and the
+    text of the first such reply, both as JSON.
     """
     counts: Counter[tuple[str, str]] = Counter()
     texts: dict[tuple[str, str], str] = {}
@@ -217,7 +226,7 @@ def challenge_goals(record: Record) -> Iterator[Finding]:
 
 
 def missed_rate(record: Record) -> Iterator[Finding]:
-    """Reports that the clients could not sustain --rate, or that it is 0."""
+    """Reports that the clients could not sustain --rate, or that --rate is 0."""
     options = record.options
     if record.metadata.early_end:
         return

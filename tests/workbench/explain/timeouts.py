@@ -1,4 +1,4 @@
-"""Explains why requests timed out, as far as the record proves it."""
+"""Explains why requests timed out, reporting only causes that the record proves."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from workbench.model.journal import Envelope, show_json
 from workbench.model.protocol import spelling
 from workbench.model.record import Call, Record, RequestTimeout
 
-PIPE_LAG = 300 * MILLISECOND  # how late the workbench may notice that a process has read stdin
+PIPE_LAG = 300 * MILLISECOND  # the maximum delay in noticing that a process has read its stdin
 
 
 def about_messages(
     code: Code, node: str, first: Envelope, *others: Envelope | None, **details: Any
 ) -> Finding:
-    """Returns a cause that blames `node`, with these messages as evidence."""
+    """Returns a finding of severity "cause" about `node`, with the given messages as evidence."""
     ids = [message.id for message in (first, *others) if message]
     return Finding(code, "cause", [node], messages=ids, time=first.sent_at, details=details)
 
 
 def message_before_init(record: Record) -> Iterator[Finding]:
-    """Reports a message that reached a node before its init, if the node never replied to init."""
+    """Reports a message that arrived before init at a node that then never replied to init."""
     early_end = record.metadata.early_end
     if not (early_end and early_end.nodes):
         return
@@ -52,23 +52,24 @@ def unanswered_requests(record: Record) -> list[Finding]:
 
 
 def silent_nodes(record: Record) -> Iterator[Finding]:
-    """Reports the nodes that let requests time out, and never replied to any operation."""
+    """Reports the nodes that had requests time out and never replied to any operation."""
     nodes = sorted(_silent_nodes(record))
     if nodes and not record.metadata.early_end:
         yield Finding("silent-nodes", "note", nodes)
 
 
 def traced_request(record: Record) -> Iterator[Finding]:
-    """Follows one request that timed out through the cluster, even if the run is valid.
+    """Traces the route of one timed-out request through the cluster, even if the run is valid.
 
-    Faults are expected to cause a few timeouts, so those are not worth a diagnostic.
+    Reports nothing if a valid run with faults has only a few timeouts, because those are expected.
     """
     timeouts, silent = record.unanswered, _silent_nodes(record)
     is_expected = record.options.nemesis and record.valid and not silent
     are_few = len(timeouts) <= MAX_FAILURE_FRACTION * len(client_events(record.history)) / 2
     if not timeouts or (is_expected and are_few) or record.metadata.early_end:
         return
-    # A request with rare contents is least likely to be confused with another one.
+    # Prefer a request with a rare payload, which is least likely to be confused with another
+    # request.
     counts = Counter(each.payload for each in record.messages if record.is_client(each.src))
     timeout, call = min(
         timeouts,
@@ -91,7 +92,7 @@ def traced_request(record: Record) -> Iterator[Finding]:
 
 
 def _silent_nodes(record: Record) -> set[str]:
-    clients = set(record.metadata.clients)  # these send operations, unlike the clients for setup
+    clients = set(record.metadata.clients)  # excludes the clients that only set up the nodes
     calls = (call for call in record.calls.values() if call.request.src in clients)
     responsive = {call.request.dest for call in calls if call.reply}
     timed_out = {call.request.dest for _, call in record.unanswered}
@@ -99,9 +100,10 @@ def _silent_nodes(record: Record) -> set[str]:
 
 
 def _route(record: Record, request: Envelope, end: int) -> list[Envelope]:
-    """Returns a request, the messages that pass it on until `end` (ns), and the replies to those.
+    """Returns a request, the messages that forward it until `end` (ns), and their replies.
 
-    For each receiver, only the first such message is included, unless it was lost.
+    Only one forwarded message is included per receiver: the first that arrived by `end`, or else
+    the last that was sent.
     """
     fields = {name: value for name, value in request.content.items() if name != "msg_id"}
     reached_at = {request.dest: _arrival(request)}
@@ -118,7 +120,7 @@ def _route(record: Record, request: Envelope, end: int) -> list[Envelope]:
 
 
 def _contains(value: Any, fields: Mapping[str, Any]) -> bool:
-    """Whether a JSON value has an object with these fields, at any depth."""
+    """Whether a JSON value contains an object with these fields, at any depth."""
     if isinstance(value, dict):
         return fields.items() <= value.items() or _contains([*value.values()], fields)
     return isinstance(value, list) and any(_contains(item, fields) for item in value)
@@ -132,8 +134,8 @@ def _cause(record: Record, timeout: RequestTimeout, request: Envelope) -> Findin
 def _critical_timeouts(record: Record) -> Iterator[tuple[RequestTimeout, Envelope]]:
     """Yields the timeouts that are worth explaining, each with its request.
 
-    If the run stopped early, that is all of them. Otherwise it is the timeouts of final reads, and
-    of kinds of operations that never succeeded.
+    If the run stopped early, yields every timeout. Otherwise, yields only the timeouts of final
+    reads and of the kinds of operation that never succeeded.
     """
     timeouts = {call.request.id: (timeout, call.request) for timeout, call in record.unanswered}
     if record.metadata.early_end:
@@ -151,7 +153,7 @@ def _critical_timeouts(record: Record) -> Iterator[tuple[RequestTimeout, Envelop
 def _misaddressed_reply(
     record: Record, timeout: RequestTimeout, request: Envelope
 ) -> Finding | None:
-    """Detects a reply whose in_reply_to is missing or wrong, or that the node sent to itself."""
+    """Detects a reply with a missing or wrong in_reply_to, or a reply sent to the node itself."""
     node = request.dest
     for message in record.sent_by(node, request.sent_at, timeout.time):
         reply_to = message.in_reply_to
@@ -189,10 +191,11 @@ def _stuck_stdout(record: Record, timeout: RequestTimeout, request: Envelope) ->
 
 
 def _unread_stdin(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
-    """Detects a node that has not read stdin since the request arrived, and whom it waits for.
+    """Detects a node that has not read its stdin since the request arrived.
 
-    The finding's "chain" has a map for each blocked node: the time of its last read, the request
-    that it sent at that time, if any, and whether that request was answered.
+    If the node is waiting for a reply from a peer, the peer is checked in the same way. The
+    finding's "chain" has one map per blocked node. Each map holds the time of the node's last read,
+    the request that the node sent at that time (if any), and whether that request was answered.
     """
     arrival = request.received_at[0] if request.received_at else timeout.time
     chain: dict[str, dict[str, Any]] = {}
@@ -220,7 +223,7 @@ def _unread_stdin(record: Record, timeout: RequestTimeout, request: Envelope) ->
 
 
 def _unavailable_node(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
-    """Detects a request that did not arrive in time, or whose node was killed or paused."""
+    """Detects a request that did not arrive in time, or was sent to a killed or paused node."""
     if record.metadata.early_end:  # a fault does not explain why the run stopped
         return None
     report = partial(about_messages, "node-unavailable", request.dest, request)
@@ -255,7 +258,10 @@ def _arrival(message: Envelope) -> float:
 
 
 def _last_call(record: Record, node: str, start: int, end: int) -> Call | None:
-    """Returns the call for a node's last message in a time range, if that message is a request."""
+    """Returns the RPC that a node started with its last message between `start` and `end`.
+
+    Returns None if that message is not a request, or if the node sent nothing.
+    """
     messages = record.sent_by(node, start, end)
     return record.calls.get(messages[-1].id) if messages else None
 
