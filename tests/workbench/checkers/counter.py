@@ -4,11 +4,11 @@ Counters are eventually consistent, so the verdict depends on the ok reads marke
 Each must equal the sum of all acknowledged adds, plus any subset of the adds with an unknown
 outcome (`:info`). Failed adds and adds that never completed do not count.
 
-A read that is not final may be stale, but it still has bounds. Of the adds invoked before it
-completed, the negative ones sum to its lower bound and the positive ones to its upper bound.
-Maelstrom ignores these reads, so one that is out of bounds is only a warning. Maelstrom also
-accepts any history without final reads. Here, such a history is invalid if a read is out of bounds,
-and unknown otherwise.
+A read that is not final may be stale, but it still has bounds. Consider the adds invoked before the
+read completed: the sum of the negative deltas is the lower bound, and the sum of the positive
+deltas is the upper bound. Maelstrom ignores non-final reads, so an out-of-bounds read is only a
+warning. Maelstrom also accepts any history without final reads. Here, such a history is invalid if
+a read is out of bounds, and unknown otherwise.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from workbench.model.history import (
 from workbench.model.verdict import Verdict, reason
 
 # The checker gives up if the acceptable final values form more ranges than this. A limit is needed
-# because each add with an unknown outcome can double their number.
+# because each add with an unknown outcome can double the number of ranges.
 MAX_RANGES = 100_000
 Range = tuple[int, int]  # inclusive
 

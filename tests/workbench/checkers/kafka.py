@@ -22,10 +22,10 @@ order is judged by a message's *position*: its index among the offsets in use.
 | int-poll-skip, ...    | like the three above, but within a single operation                |
 | G1c, G1c-realtime     | operations form a dependency cycle; see `elle.graph`               |
 
-Every type makes the history invalid, except int-send-skip. If clients use subscribe, Kafka may move
-keys between clients at any time, so poll-skip and nonmonotonic-poll are allowed too. A send with an
-unknown outcome is in the log only if a poll returned its message. Polls need not return recent
-messages.
+Every error type except int-send-skip makes the history invalid. If clients use subscribe, Kafka may
+move keys between clients at any time, so poll-skip and nonmonotonic-poll are allowed too. A send
+with an unknown outcome is in the log only if a poll returned its message. Polls need not return
+recent messages.
 
 Jepsen's checker crashes if a poll returns a message that was never sent; the verdict here is then
 unknown. It also crashes if every poll of some key is empty, which is not an error here.
@@ -58,8 +58,8 @@ from workbench.model.verdict import Verdict, reason, type_change
 ALLOWED_ERRORS = {"int-send-skip"}
 REBALANCE_ERRORS = {"poll-skip", "nonmonotonic-poll"}
 OFFSET_ERRORS = {"duplicate", "inconsistent-offsets"}
-# If an operation took longer than this, the diagnostic for unseen messages mentions it, because
-# slow polls may not reach the end of a log before the run ends.
+# The diagnostic for unseen messages mentions the slowest operation if it took longer than this,
+# because slow polls may not reach the end of a log before the run ends.
 SLOW_POLL_SECONDS = 0.5
 MAX_ERRORS_PER_TYPE = 32
 MAX_MESSAGES_PER_FINDING = 5
@@ -128,7 +128,7 @@ class KafkaOp:
         return self.polled if f == "poll" else self.sent
 
 
-# Maps each offset to the messages seen there, and each of those to the first event that saw it.
+# Maps offset -> message seen at that offset -> the first event that saw the message there.
 Offsets = dict[int, dict[Message, KafkaOp]]
 
 
@@ -136,7 +136,8 @@ class Log:
     """The reconstructed log of one key (jepsen.tests.kafka/version-orders).
 
     If an offset holds several messages, Jepsen picks the first in hash order. `messages` and
-    `position` include only that message, whereas `first_position` and `last_position` include all.
+    `position` include only that message, whereas `first_position` and `last_position` include every
+    message at the offset.
     """
 
     def __init__(self, offsets: Offsets) -> None:
@@ -203,7 +204,7 @@ class KafkaHistory:
 
 
 def _parse_micro_ops(op: Op) -> tuple[Records, Records]:
-    """Returns what an event sends and what it polls. Raises HistoryError if it is malformed."""
+    """Returns the records that an event sent and polled. Raises HistoryError if it is malformed."""
     sent: Records = {}
     polled: Records = {}
     try:
@@ -307,8 +308,8 @@ def _unseen(history: KafkaHistory) -> Iterator[Finding]:
         for key, message in event.sends():
             if message not in history.seen.get(key, ()):
                 unseen[key].add(message)
-    # This reproduces a bug in jepsen.tests.kafka/unseen, so that the verdicts agree: if a key first
-    # appears in the last ok operation, as a poll, the polled messages count as unseen.
+    # This reproduces a bug in jepsen.tests.kafka/unseen, so that the verdicts agree: if the last ok
+    # operation polls a key that no earlier ok operation used, the polled messages count as unseen.
     if history.oks:
         *earlier, last = history.oks
         known_keys = {key for event in earlier for key in (*event.sent, *event.polled)}

@@ -52,11 +52,11 @@ from workbench.model.history import (
 from workbench.model.options import CAS_MISMATCH, CAS_NO_EFFECT, DEFAULT_BUDGET
 from workbench.model.verdict import UNKNOWN, Results, Verdict, combine_validity, reason
 
+MAX_SUSPECTS = 10  # how many failed writes to try as the source of a value; each needs a search
 # The depth-first search may visit this many configurations, plus two per operation.
-MAX_SUSPECTS = 10  # failed writes to try as the source of a value; each takes another search
 DEPTH_FIRST_BUDGET = 50_000
-# The budget is meant to bound memory, so a configuration costs one extra unit of it for every this
-# many bits in its bit masks.
+# The budget bounds memory use, so a configuration costs one budget unit, plus its number of mask
+# bits divided by this constant.
 MASK_BITS_PER_BUDGET_UNIT = 1024
 MAX_FINAL_PATHS = 10
 MAX_PATH_STEPS = 8
@@ -79,9 +79,9 @@ class Assumptions:
     """Facts about a register that its history does not state."""
 
     initial: Any = None  # the value before the first write; None for an absent key
-    # How to interpret a cas that failed without an error. With CAS_NO_EFFECT, it proves nothing.
-    # With CAS_MISMATCH, it proves that the register did not hold the expected value; reads of nil
-    # then also count as observations at every `Evidence` level.
+    # How to interpret a cas that failed without an error. With CAS_NO_EFFECT, the failure proves
+    # nothing. With CAS_MISMATCH, it proves that the register did not hold the expected value, and
+    # reads of nil also count as observations at every `Evidence` level.
     failed_cas: str = CAS_NO_EFFECT
 
 
@@ -104,7 +104,7 @@ class Analysis:
     valid: bool | None  # None if the budget ran out
     finding: Finding | None = None  # why the history is not valid
     configs: Sequence[Results] = ()  # where the search ended, in the format of Knossos's :configs
-    # The rest is set only for an invalid history.
+    # The remaining fields are set only for an invalid history.
     failed: Operation | None = None  # the operation that cannot be linearized
     operations: Sequence[Operation] = ()
     # The last few steps of each of the longest partial linearizations, each followed by `failed`.
@@ -119,8 +119,9 @@ def check(
 ) -> Verdict:
     """Checks a history of one register, or of one register per key (jepsen.independent).
 
-    Error 20 counts as an observation that the key is absent, unless `lenient` asks for Knossos's
-    verdict. An anomaly that depends on other evidence that Knossos ignores is only a warning.
+    Error 20 counts as an observation that the key is absent, unless `lenient` is set, in which case
+    the verdict matches Knossos's. Knossos also ignores error 22 and reads of nil; an anomaly that
+    depends on those is reported as a warning.
     """
     analyses: dict[Any, Analysis] = {}
     findings: list[Finding] = []
@@ -171,11 +172,11 @@ def analyse(
 ) -> Analysis:
     """Searches for a linearization of one register's events, whose values must not include a key.
 
-    The verdict is unknown after `budget` configurations. Raises HistoryError for operations other
-    than read, write and cas.
+    The verdict is unknown if the search exceeds `budget` configurations. Raises HistoryError for
+    operations other than read, write and cas.
 
-    A short depth-first search settles most valid histories. The rest of the budget goes to a
-    breadth-first search, which exhausts an invalid history sooner.
+    A short depth-first search finds a linearization for most valid histories. The rest of the
+    budget goes to a breadth-first search, which is faster at proving that no linearization exists.
     """
     register = Register(ops, assumptions, evidence)
     share = min(budget, DEPTH_FIRST_BUDGET + 2 * len(register.known))
@@ -216,7 +217,8 @@ class Register:
         self.assumptions, self.evidence = assumptions, evidence
         self._assumes_mismatch = assumptions.failed_cas == CAS_MISMATCH
         self._states: dict[Hashable, State] = {None: NULL}
-        self.values: list[Any] = [None, None]  # by state, starting with ABSENT and NULL
+        # The register value for each state id; the first two ids are ABSENT and NULL.
+        self.values: list[Any] = [None, None]
         self.initial = ABSENT if assumptions.initial is None else self._state(assumptions.initial)
         self.operations = operations(ops)
         self.transitions = [each for each in map(self._transition, self.operations) if each]
@@ -291,7 +293,7 @@ def _end(op: Operation) -> float:
 
 @dataclass(slots=True, eq=False)
 class Linearization:
-    """A partial linearization, also called a path, as a list linked from end to start."""
+    """A partial linearization, also called a path. It is a linked list from last step to first."""
 
     previous: Linearization | None
     transitions: list[Transition]  # one write or cas, or any number of read-only operations
@@ -350,10 +352,11 @@ def _search(
 ) -> Analysis | None:
     """Explores configurations until it has a verdict. Returns None if the budget runs out.
 
-    A configuration is *dominated* if an already visited one is the same except that it has
-    linearized only a subset of its pending operations. The visited one has more options left, so
-    the dominated one is skipped. Breadth-first order tries shorter paths first, and among them
-    those with fewer pending operations, so it wastes little work on dominated configurations.
+    A configuration is *dominated* if the search has already visited one that differs only in having
+    linearized a subset of its pending operations. The visited configuration allows every
+    continuation that the dominated one does, so the dominated one is skipped. Breadth-first order
+    tries shorter paths first, and among them those with fewer pending operations, so it wastes
+    little work on dominated configurations.
     """
     cost = 0
     visited: dict[tuple[int, int, State], list[int]] = {}  # `used` masks, by level, mask and state
@@ -464,8 +467,9 @@ def _stale_read(
 ) -> Finding | None:
     """Returns a finding if `failed` is a read whose value had definitely been overwritten.
 
-    The register must have held the value at some point. Every possible source of the value must
-    have completed before the overwrite began, and the overwrite before the read began.
+    The register must have held the value at some point. Every write that could have stored the
+    value must have completed before the overwrite began, and the overwrite must have completed
+    before the read began.
     """
     read = failed.operation
     source_ends = [
@@ -597,7 +601,7 @@ def _knossos_results(analysis: Analysis) -> Results:
 
 
 def _knossos_config(register: Register, path: Linearization, end_index: float) -> Results:
-    """Describes the end of a path, with the pending operations invoked before `end_index`."""
+    """Returns Knossos's config for a path. Lists pending operations invoked before `end_index`."""
     linearized = {each.operation.invocation.index: each.operation for each in path.backwards()}
     last_ok = next((op for op in linearized.values() if op.type == "ok"), None)
     pending = [

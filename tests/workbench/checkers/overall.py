@@ -38,8 +38,8 @@ STATS, AVAILABILITY, WORKLOAD = map(Keyword, ("stats", "availability", "workload
 def qualify(verdict: Verdict, completions: Sequence[Op], lacks_final_reads: bool) -> Verdict:
     """Weakens a checker's verdict to unknown if the history is too incomplete to support it.
 
-    Without final reads, missing data is not an anomaly. A history without ok operations is unknown,
-    whereas Maelstrom's checkers consider it valid.
+    Without final reads, missing data is not an anomaly. A history without ok operations gets an
+    unknown verdict, whereas Maelstrom's checkers consider it valid.
     """
     if lacks_final_reads and verdict.valid is False:
         findings = [each for each in verdict.findings if each.code not in NEEDS_FINAL_READS]

@@ -3,9 +3,9 @@
 Three events decide the outcome of each element. Only ok reads count, and only those that completed
 after the element's add was invoked.
 
-- known: the first completion that proves the element exists, either its add or a read of it.
-- last present: the last read to be invoked that returned the element.
-- last absent: the last read to be invoked that did not return it.
+- known: the first completion that proves the element exists: its add, or a read that returned it.
+- last present: the most recently invoked read that returned the element.
+- last absent: the most recently invoked read that did not return the element.
 
 | outcome    | condition                                                 |
 |------------|-----------------------------------------------------------|
@@ -219,7 +219,7 @@ def _repeated_element(reads: Sequence[Operation]) -> Iterator[Finding]:
 
 
 def _late_element(elements: Sequence[Element], reads: Sequence[Operation]) -> Iterator[Finding]:
-    """Yields a warning for the first final read that misses an element known before it began."""
+    """Yields a warning for the first final read that lacks an element known before the read."""
     for read in reads:
         if not read.invocation.extra("final?"):
             continue

@@ -6,7 +6,7 @@ dependencies is an anomaly, and its type determines the consistency models that 
 2020). Some anomalies, such as aborted reads, are visible without a cycle.
 
     list_append         infers dependencies and anomalies for lists
-    rw_register         the same for registers
+    rw_register         infers dependencies and anomalies for registers
     transactions        parsing, and the anomalies that lists and registers share
     graph               the dependency graph and the search for cycles
     consistency_models  the models, and the anomalies that each forbids

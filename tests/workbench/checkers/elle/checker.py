@@ -22,6 +22,7 @@ from workbench.model.verdict import Verdict, reason, warning
 
 MAX_EXAMPLES_PER_TYPE = 8
 MIN_TXNS_TO_EXPECT_EDGES = 50
+# Elle reports this anomaly if no transaction depends on another, which is normal in a short run.
 EMPTY_GRAPH: Final = "empty-transaction-graph"
 
 Anomalies = dict[str, list[Finding]]  # by Elle's name for the anomaly
@@ -33,10 +34,10 @@ class Inference:
 
     graph: Graph  # without process and real-time edges
     anomalies: list[Finding]
-    # The rest are anomalies that Elle misses, so they never decide the verdict.
+    # The remaining fields hold anomalies that Elle misses, so they never decide the verdict.
     warnings: Sequence[Finding] = ()
-    # Reads of values that nobody wrote. If the history is invalid for another reason, they are
-    # reported as part of the explanation; otherwise they are warnings.
+    # Reads of values that no transaction wrote. If the history is invalid for another reason, these
+    # reads are reported as part of the explanation; otherwise they are warnings.
     garbage_reads: Sequence[Finding] = ()
     stale_reads: Sequence[Finding] = ()  # reported only if the model requires real-time order
 
@@ -120,13 +121,16 @@ def _needs_realtime(forbidden: Iterable[str]) -> bool:
 
 
 def _without_redundant(types: set[str]) -> list[str]:
-    """Sorts types, dropping X-cycle-exists if a more specific anomaly already violates model X."""
+    """Returns the anomaly types in sorted order, without redundant ones.
+
+    X-cycle-exists is redundant if a more specific anomaly already violates model X.
+    """
     specific = {type for type in types if not type.endswith("-cycle-exists")}
     return sorted(types - set(map(cycle_exists_type, violated_models(specific))))
 
 
 def _strongest_satisfied(anomalies: Anomalies, models: Sequence[str]) -> list[str]:
-    """Returns the strongest models that are weaker than `models` and that the history meets.
+    """Returns the strongest models that the history satisfies, among those weaker than `models`.
 
     Only models defined by cycles count, because Elle has no complete test for the others. If
     `models` need real-time edges, the graph was built without process edges, so the strong-session
@@ -140,7 +144,7 @@ def _strongest_satisfied(anomalies: Anomalies, models: Sequence[str]) -> list[st
 
 
 def _files(examples: Anomalies) -> dict[str, Any]:
-    """Returns the data for Elle's files: a text for each type, and a diagram of each cycle."""
+    """Returns the data for Elle's files: a text file per anomaly type, and a diagram per cycle."""
     texts = {f"elle/{type}.txt": group for type, group in examples.items() if type != EMPTY_GRAPH}
     return texts | {
         f"elle/{type}/{number}.svg": finding

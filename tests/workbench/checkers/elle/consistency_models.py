@@ -1,7 +1,7 @@
 """Consistency models, and the anomalies that each forbids (elle.consistency-model).
 
 A model forbids its own anomalies and those of every weaker model that it implies. So an anomaly
-rules out the model that lists it, and all stronger ones.
+rules out the model that lists it in MODELS, and every stronger model.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from workbench.model.history import HistoryError, shorten
 
 class Model(NamedTuple):
     implies: str = ""  # the next weaker models, separated by spaces
-    forbids: str = ""  # anomalies that it forbids beyond those models, separated by spaces
-    adya: str = ""  # its name in Adya's hierarchy, if it has one
+    forbids: str = ""  # the additional anomalies that this model forbids, separated by spaces
+    adya: str = ""  # the model's name in Adya's hierarchy, if any
 
 
 MODELS = {
@@ -148,7 +148,7 @@ def violated_models(anomalies: Iterable[str]) -> set[str]:
 
 
 def boundary(anomalies: Iterable[str]) -> tuple[list[str], list[str]]:
-    """Returns Elle's `:not` and `:also-not`: the weakest violated models, and the other ones."""
+    """Returns the weakest violated models (Elle's `:not`) and the rest (`:also-not`)."""
     violated = violated_models(anomalies)
     weakest = {model for model in violated if not violated & WEAKER_MODELS[model]}
     return sorted(weakest), sorted(violated - weakest)

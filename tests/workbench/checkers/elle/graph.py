@@ -9,7 +9,7 @@
 | realtime | T1 completed before T2 was invoked                       |
 
 A cycle is classified by its edges (A. Adya, Weak consistency, 1999; elle.txn/cycle-anomaly-specs).
-Its type gets the suffix `-process` or `-realtime` if it needs such an edge.
+The type gets the suffix `-process` or `-realtime` if the cycle needs an edge of that kind.
 
 | type               | edges                             |
 |--------------------|-----------------------------------|
@@ -45,8 +45,8 @@ ISOLATION_EDGES = {
     "repeatable-read": WW | WR | RW,
     "serializable": WW | WR | RW,
 }
-# Maps each model that is defined by cycles to the edge labels among which it forbids a cycle.
-# Weaker models come first.
+# For each model that is defined by cycles, a mask of edge labels: the model forbids any cycle that
+# consists of such edges. Weaker models come first.
 CYCLE_EDGES = {
     prefix + level: edges | ordering
     for prefix, ordering in {"": 0, "strong-session-": PROCESS, "strong-": REALTIME}.items()
@@ -134,7 +134,10 @@ class Graph:
 
 
 def cycle_anomalies(graph: Graph) -> Iterator[Finding]:
-    """Yields, for each component, the weakest models that it violates and cycles that prove it."""
+    """Yields the anomalies of each strongly connected component.
+
+    These are the weakest models that the component violates, and the cycles that prove it.
+    """
     for component in _cyclic_subgraphs(graph.edges):
         by_model: dict[str, list[int]] = {}
         for model, mask in CYCLE_EDGES.items():
@@ -157,9 +160,10 @@ def cycle_anomalies(graph: Graph) -> Iterator[Finding]:
 
 
 def _cycle_finding(graph: Graph, cycle: Sequence[int]) -> Finding:
-    """Describes a cycle. Each of the finding's "edges" leads to the next transaction.
+    """Returns the finding for a cycle.
 
-    An edge is its label's name, followed by the fields of its `Dependency` if it has one.
+    Entry i of the finding's "edges" leads from transaction i to the next transaction in the cycle.
+    Each entry holds the label's name, followed by the fields of the edge's `Dependency`, if any.
     """
     edges = [(*ends, graph.label(*ends)) for ends in pairwise([*cycle, cycle[0]])]
     dependencies = [graph.dependencies[edge] for edge in edges if edge in graph.dependencies]
@@ -225,7 +229,7 @@ def _violating_cycle(edges: Edges, model: str) -> list[int]:
 
 
 def _g_single_cycle(edges: Edges, mask: int) -> list[int]:
-    """Returns a short cycle of one rw edge and otherwise edges in `mask`; [] if there is none."""
+    """Returns a short cycle with one rw edge and all other edges in `mask`; [] if there is none."""
 
     def successors(vertex: int) -> list[int]:
         return [target for target, labels in edges[vertex].items() if labels & mask]
@@ -295,7 +299,10 @@ def components(
 def _shortest_path(
     start: Node, end: Node, successors: Callable[[Node], Iterable[Node]]
 ) -> list[Node]:
-    """Returns the shortest non-empty path, without its last node. `end` must be reachable."""
+    """Returns the shortest non-empty path from `start` to `end`, omitting the final node.
+
+    `end` must be reachable from `start`.
+    """
     parent: dict[Node, Node] = {}
     queue = deque([start])
     while end not in parent:

@@ -4,7 +4,8 @@
     [[:append 1 5] [:r 2 [7 8]]]    its completion
 
 A read reveals all earlier appends in order, so the longest read of a key gives its version order.
-Each version is identified by its last element. Appends that no read observed follow all the others.
+Each version is identified by its last element. Appends that no read observed are ordered after all
+observed appends.
 
 Besides cycles (see `graph`) and the anomalies in `transactions`, this checker finds:
 
@@ -84,8 +85,8 @@ def _verify_unique_appends(history: TxnHistory) -> None:
 def _distinct_reads(history: TxnHistory) -> dict[Key, list[Elements]]:
     """Returns each key's distinct reads, shortest first (elle.list-append/sorted-values).
 
-    If a key has exactly one append and no reads, its version order is obvious, so it is treated as
-    if a read had returned that element.
+    If a key has exactly one append and no reads, its version order is obvious, so the key is
+    treated as if a read had returned the appended element.
     """
     appends: dict[Key, list[Value]] = defaultdict(list)
     distinct: dict[Key, dict[Elements, None]] = defaultdict(dict)
@@ -97,7 +98,7 @@ def _distinct_reads(history: TxnHistory) -> dict[Key, list[Elements]]:
                 distinct[mop.key][mop.value] = None
     reads = {key: [tuple(elements)] for key, elements in appends.items() if len(elements) == 1}
     for key, lists in distinct.items():
-        # Two different reads of the same length contradict each other. To pick the same one as
+        # Two different reads of the same length contradict each other. To pick the same read as
         # Elle, break the tie by hash order.
         has_ties = len(set(map(len, lists))) < len(lists)
         reads[key] = sorted(clojure.in_bifurcan_order(lists) if has_ties else lists, key=len)

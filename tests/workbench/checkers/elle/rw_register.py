@@ -10,8 +10,8 @@ A read reveals only the latest write, so the version order is only partly known:
   key, its write comes after that version.
 
 Only the *external* reads and writes of committed transactions create dependencies. A read is
-external if it is the transaction's first access to the key, and a write if it is the last write.
-The values written to a key must be unique.
+external if it is the transaction's first access to the key. A write is external if it is the
+transaction's last write to the key. The values written to a key must be unique.
 
 Besides cycles (see `graph`) and the anomalies in `transactions`, this checker finds:
 
@@ -93,7 +93,7 @@ def _external_writes(txn: Txn) -> dict[Key, Value]:
 
 
 def _versions(history: TxnHistory) -> Versions:
-    """Records who wrote and read each version, and orders every version after the initial nil.
+    """Records each version's writers and readers, and orders every version after the initial nil.
 
     Raises HistoryError if a value that was read has several writers.
     """
@@ -184,7 +184,7 @@ def _stale_reads(history: TxnHistory) -> Iterator[Finding]:
         for key, value in _external_writes(txn).items():
             writers[key].append(txn)
             sources[key, value] = txn
-    # Of the first i + 1 writers of a key to complete, newest[key][i] is the one invoked last.
+    # newest[key][i] is the most recently invoked of the first i + 1 writers of `key` to complete.
     invoked_later = partial(max, key=lambda txn: txn.invocation.index)
     newest = {key: list(accumulate(txns, invoked_later)) for key, txns in writers.items()}
     for txn in history.oks:

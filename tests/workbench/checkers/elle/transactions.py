@@ -68,7 +68,10 @@ class TxnHistory:
     """The transactions of a history, by outcome."""
 
     def __init__(self, ops: Iterable[Op], write_f: str) -> None:
-        """`write_f` is "w" or "append". Raises HistoryError for any other kind of write."""
+        """Parses a history whose writes are named `write_f`, which is "w" or "append".
+
+        Raises HistoryError for any other kind of write.
+        """
         self.events: list[Txn] = []  # all invocations and completions
         self.possible: list[Txn] = []  # ok or info; a missing completion counts as info
         self.failed: list[Txn] = []
@@ -120,7 +123,7 @@ def writer_index(txns: Iterable[Txn]) -> dict[tuple[Key, Value], Txn]:
 
 
 class Versions:
-    """The known order of each key's versions, and who wrote and read each version.
+    """The known order of each key's versions, and the writers and readers of each version.
 
     A version is identified by (key, value). Every key starts with the value None.
     """

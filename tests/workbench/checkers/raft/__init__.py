@@ -1,7 +1,7 @@
 """Checks Raft's invariants against the messages of a run. Sections refer to the Raft paper.
 
     messages      the RPCs of Figure 2
-    parser        recognizes them in the journal, under any names
+    parser        recognizes these RPCs in the journal, whatever their names
     elections     one vote and one leader per term, elected by a majority (§5.2)
     replication   Log Matching, the election restriction, and commitment (§5.3, §5.4)
     reads         a read must be able to observe every completed write (§8)
@@ -11,10 +11,10 @@ The checker sees messages, not the nodes' state. To avoid false positives, it fo
 
 - It skips the invariants that depend on anything ambiguous. For example, an unknown field could
   mark pre-votes or multiple Raft groups, under which some invariants do not hold as stated.
-- It gives a node the benefit of the doubt. A node may know everything that could have reached it,
-  and a node that takes no part in elections may be a non-voting learner.
+- It gives each node the benefit of the doubt. It assumes that a node knows everything that could
+  have reached it, and that a node that takes no part in elections is a non-voting learner.
 - It compares indices from different fields only if the run shows how they are related, and it
-  considers an entry committed only when a client has been told that its operation succeeded.
+  considers an entry committed only after a client has been sent a successful reply.
 """
 
 from __future__ import annotations
@@ -33,11 +33,14 @@ from workbench.model.record import Record
 
 
 def check(record: Record, checks_reads: bool = True) -> Iterator[Finding]:
-    """Yields a warning for the first violation only, because later ones may follow from it.
+    """Checks a run against Raft's invariants.
 
-    Without a violation, yields a note that lists the invariants that were checked. Further notes
-    report skipped invariants and unusually late elections. Yields nothing if the program is not a
-    Raft. Clear `checks_reads` if the workload does not require linearizable reads.
+    Yields a warning for the first violation only, because later violations may be its consequences.
+    If there is no violation, yields a note that lists the invariants that were checked. Further
+    notes report skipped invariants and unusually late elections. Yields nothing if the nodes do not
+    implement Raft.
+
+    Pass `checks_reads=False` if the workload does not require linearizable reads.
     """
     messages, ambiguities = parse(record)
     if not messages:
@@ -75,7 +78,8 @@ def _check_safety(
 
     for message, is_arrival in _events(messages):
         if is_arrival:
-            # `knowledge` goes last, because the others need what the receiver knew beforehand.
+            # Update `knowledge` last: the other monitors need to see what the receiver knew before
+            # this message arrived.
             for monitor in elections, follower_logs, commits, reads, knowledge:
                 monitor.on_receive(message)
         else:

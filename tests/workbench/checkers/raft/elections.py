@@ -26,7 +26,7 @@ class Delivered(NamedTuple):
     term: int  # the leader's term
     last_index_in_term: float = -math.inf  # the highest index of an entry created in that term
     last_index: float = -math.inf
-    entries_sent_at: int = 0  # ns; when the leader last sent entries that were delivered
+    entries_sent_at: int = 0  # the send time (ns) of the latest entries that were delivered
 
 
 class Knowledge:
@@ -78,9 +78,11 @@ class Elections:
 
     def __init__(self, knowledge: Knowledge) -> None:
         self._knowledge = knowledge
-        self.voters = set[str]()  # the nodes that have campaigned or voted; others may be learners
-        self.campaigns: dict[tuple[int, str], RequestVote] = {}  # first by (term, candidate)
-        self.first_appends: dict[int, AppendEntries] = {}  # by term; identifies the leader
+        self.voters = set[str]()  # nodes that have campaigned or voted; the rest may be learners
+        # Each candidate's first RequestVote, by (term, candidate).
+        self.campaigns: dict[tuple[int, str], RequestVote] = {}
+        # The first AppendEntries of each term, whose sender is that term's leader.
+        self.first_appends: dict[int, AppendEntries] = {}
         self._latest_campaign_term: dict[str, int] = {}  # by candidate
         self._votes_cast: dict[tuple[int, str], tuple[str, Message]] = {}  # by (term, voter)
         self._votes_received = defaultdict[tuple[int, str], set[str]](set)  # by (term, candidate)
@@ -100,7 +102,8 @@ class Elections:
     def on_receive(self, message: Message) -> None:
         if isinstance(message, Opaque) or (isinstance(message, VoteResult) and message.granted):
             request, candidate = message.request, message.dest
-            # Without in_reply_to, the vote may be for its own term or for the latest campaign.
+            # Without in_reply_to, count the vote both for the term that it carries and for the term
+            # of the candidate's latest campaign.
             latest_term = self._latest_campaign_term.get(candidate, message.term)
             for term in [request.term] if request else [message.term, latest_term]:
                 self._votes_received[term, candidate].add(message.src)
@@ -109,7 +112,7 @@ class Elections:
         return self.first_appends[term].src if term in self.first_appends else None
 
     def campaign_voted_for(self, vote: VoteResult) -> RequestVote | None:
-        """Returns the campaign that a vote is granted to, or None if it is denied or ambiguous."""
+        """Returns the RequestVote that a vote grants; None if the vote is denied or ambiguous."""
         term = vote.request.term if vote.request else self._latest_campaign_term.get(vote.dest)
         is_certain = vote.granted and term == vote.term
         return self.campaigns.get((vote.term, vote.dest)) if is_certain else None

@@ -1,4 +1,4 @@
-"""The RPCs of Figure 2, with the field names of Maelstrom's tutorial."""
+"""The RPCs of Figure 2 in the Raft paper, with the field names of Maelstrom's tutorial."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ class EntryId(NamedTuple):
     """Identifies a log entry. The log with the greater last entry is more up to date (§5.4.1)."""
 
     term: int
-    at: float  # its index, or UNKNOWN_INDEX
+    at: float  # the entry's index, or UNKNOWN_INDEX
 
 
 @dataclass(eq=False)
 class Message:
-    """A message of a run. Instances of this base class have no part in Raft."""
+    """A message in a run. Raft's RPCs are subclasses; all other messages use this base class."""
 
     envelope: Envelope
-    request: Message | None = None  # the request that it replies to, if unambiguous
+    request: Message | None = None  # the request that this message replies to, if unambiguous
     fields: dict[str, Any] = field(default_factory=dict)  # Raft's fields, by the tutorial's names
     extras: dict[str, Any] = field(default_factory=dict)  # fields whose meaning is unknown
 
@@ -49,7 +49,7 @@ class Message:
 
     @cached_property
     def writes(self) -> list[tuple[Any, ...]]:
-        """The (key, value) pairs that this request writes. Messages that wrap one have none."""
+        """The (key, value) pairs that this write, cas or txn request writes; otherwise empty."""
         match self.envelope.content if self.envelope.type in ("write", "cas", "txn") else None:
             case {"txn": list(ops)}:
                 return [(*op[1:],) for op in ops if isinstance(op, list) and op[:1] != ["r"]]
@@ -59,26 +59,26 @@ class Message:
 
     @property
     def successful_request(self) -> Message | None:
-        """The request that this message reports as successful: the write of a write_ok."""
+        """The request that this message reports as successful, such as the write for a write_ok."""
         request = self.request
         return request if request and self.envelope.type == f"{request.envelope.type}_ok" else None
 
 
 class Opaque(Message):
-    """A message of the protocol that the checker cannot interpret, such as a snapshot or pre-vote.
+    """A Raft message that the checker cannot interpret, such as a snapshot or pre-vote.
 
-    The checker assumes whatever favors the nodes: it may be a vote, an acknowledgement, or an
-    instruction to change the log.
+    To avoid false positives, the checker assumes that such a message may be a vote, an
+    acknowledgement, or an instruction to change the log.
     """
 
     @property
     def term(self) -> int:
-        """Always 0, because the term of a pre-vote is not one that its sender has entered."""
+        """Always 0, because a pre-vote carries a future term, not the sender's current term."""
         return 0
 
     @property
     def may_carry_entries(self) -> bool:
-        """Whether it could replicate uncommitted entries, which a snapshot never does."""
+        """Whether this message could replicate uncommitted entries. A snapshot never does."""
         values = [*self.fields.values(), *self.extras.values()]
         is_snapshot = "snapshot" in self.fields["type"]
         return not is_snapshot and any(value and isinstance(value, list) for value in values)
@@ -116,7 +116,7 @@ class AppendEntries(Message):
 
     @cached_property
     def terms(self) -> dict[int, int]:
-        """Maps indices to terms for the previous entry and each new entry whose term is known."""
+        """Maps index to term for the entry at `prev_index` and each new entry with a known term."""
         if self.prev_term <= 0 and not self.fields["entry_terms"]:  # placeholder values
             return {}
         terms = enumerate([self.prev_term, *self.fields["entry_terms"]], self.prev_index)
@@ -130,12 +130,12 @@ class AppendResult(Message):
 
     @property
     def may_state_reason(self) -> bool:
-        """Whether an extra field could give a reason other than a log mismatch, such as "busy"."""
+        """Whether an unknown field could give a rejection reason other than a log mismatch."""
         return any(value and type(value) is not int for value in self.extras.values())
 
     @property
     def append(self) -> AppendEntries | None:
-        """The request that this replies to, if it is unambiguous and has the same term."""
+        """The AppendEntries that this message replies to, if unambiguous and of the same term."""
         request = self.request
         return request if isinstance(request, AppendEntries) and request.term == self.term else None
 
@@ -145,7 +145,8 @@ def violation(
 ) -> Finding:
     """Returns a warning that the messages in `proof` violate an invariant.
 
-    Terms and entries in `details` also become its `values`, so that the trace prioritizes them.
+    Terms and entries in `details` are copied to the finding's `values`, so that the trace prefers
+    messages that mention them.
     """
     values = [value for name, value in details.items() if name.endswith(("term", "entry"))]
     ids = [message.envelope.id for message in proof]

@@ -1,10 +1,10 @@
 """Recognizes Raft's RPCs in a journal, however an implementation names them.
 
-This is the only module that knows about spellings. It takes three steps:
+No other module depends on how an implementation spells its names. Parsing has three steps:
 
 1. Map each field to the tutorial's name for it, ignoring case, separators and nesting.
 2. Classify each message by its fields, its type, and the request that it replies to.
-3. Look at the run as a whole for ambiguities, each of which disables the invariants it affects.
+3. Search the whole run for ambiguities. Each ambiguity disables the checks that it affects.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from workbench.model.journal import Envelope
 from workbench.model.protocol import Body
 from workbench.model.record import Record
 
-OWNER = "(candidate|leader|follower|voter|[clfv])?"  # any name may have this prefix
+OWNER = "(candidate|leader|follower|voter|[clfv])?"  # an optional prefix of any field name
 PREV = "(prev|previous|prefix)(log)?(entry)?(id)?"
 LAST = "(last(log)?(entry)?(id)?|log)"
 INDEX = "(index|idx|ind|len|length|size)"
-# The type of each field, and the spellings of its name, in lowercase and without separators
+# Maps each field to its type and a regex for its name, in lowercase and without separators.
 FIELDS: dict[str, tuple[type, str]] = {
     "term": (int, "(cur|curr|current)?term(id|num|number)?"),
     "candidate_id": (object, "candidate(id)?"),
@@ -55,12 +55,13 @@ FIELDS: dict[str, tuple[type, str]] = {
     ),
 }
 GROUP_FIELD = re.compile("group|shard|partition|range", re.IGNORECASE)
-RAFT_TEXT = re.compile("term|vote", re.IGNORECASE)  # a quick test that spares other programs
+# A cheap filter that avoids parsing the messages of programs that do not implement Raft.
+RAFT_TEXT = re.compile("term|vote", re.IGNORECASE)
 CLIENT_TYPES = {"read", "write", "cas", "txn", "readok", "writeok", "casok", "txnok"}
 PRE_VOTE_TYPE = re.compile("pre(request)?vote")
 REPLY_TYPE = re.compile(r"response|reply|(res|resp|rsp|result|ok|ack)\b")
 
-# Values of fields that are null or absent. Go's omitempty leaves out every zero value.
+# Defaults for fields that are null or absent. Go's omitempty leaves out every zero value.
 DEFAULTS: dict[str, Any] = {
     "term": 0,
     "last_log_index": 0,
@@ -94,8 +95,8 @@ REQUIRED: list[tuple[type[Message], str, tuple[str, ...]]] = [
 def parse(record: Record) -> tuple[list[Message], list[Finding]]:
     """Returns a run's messages up to the first gap in the journal, and a note per ambiguity.
 
-    The "skipped" detail of a note lists the codes that must not be reported. Returns nothing unless
-    the nodes sent both RequestVote and AppendEntries.
+    A note's "skipped" detail lists the codes of the checks that the ambiguity disables. Returns two
+    empty lists unless the nodes sent both RequestVote and AppendEntries.
     """
     if not any(RAFT_TEXT.search(envelope.body) for envelope in record.between_servers):
         return [], []
@@ -116,7 +117,7 @@ def parse(record: Record) -> tuple[list[Message], list[Finding]]:
 
 
 def _normalize(envelope: Envelope) -> Message:
-    """Sorts a message's fields into Raft's and the rest. Its "type" becomes lowercase words."""
+    """Splits a message's fields into Raft fields and unknown fields, and lowercases its type."""
     message, type_names = Message(envelope), list[str]()
     for parent, name, value in _leaves(envelope.content):
         standard = _standard_name(parent + name) or _standard_name(name)
@@ -128,7 +129,8 @@ def _normalize(envelope: Envelope) -> Message:
             message.fields[standard] = message.fields.get(standard) or value
         else:
             message.extras[name] = value
-    if "echo" in map(_squash, message.extras):  # raft.py, whose other fields are known to be safe
+    # "echo" identifies raft.py, whose extra fields do not affect the invariants.
+    if "echo" in map(_squash, message.extras):
         message.extras.clear()
     message.fields["type"] = " ".join(filter(None, map(_squash, type_names)))
     return message
@@ -159,7 +161,7 @@ def _squash(name: str) -> str:
 
 
 def _complete(message: Message) -> Message:
-    """Fills in the defaults and the terms of the entries."""
+    """Fills in defaults for missing fields, and extracts the term of each entry."""
     given = {name: value for name, value in message.fields.items() if value is not None}
     fields = message.fields = DEFAULTS | given
     # Without prev_log_index, the first entry could have index 0 or 1.
@@ -180,8 +182,8 @@ def _entry_term(entry: Any, leader_term: int) -> int | None:
 
 
 def _classify(normalized: Sequence[Message]) -> list[Message]:
-    """Returns each message as an instance of its class, linked to the request it replies to."""
-    shapes = defaultdict[str, set[str]](set)  # by type: the fields that any such message has
+    """Converts each message to its Message subclass, and links each reply to its request."""
+    shapes = defaultdict[str, set[str]](set)  # the field names seen in each message type
     for message in normalized:
         shapes[message.fields.get("type", "")].update(message.fields)
     messages, requests = list[Message](), dict[tuple[str, str], Message | None]()
@@ -205,7 +207,11 @@ def _classify(normalized: Sequence[Message]) -> list[Message]:
 
 
 def _class_of(message: Message, shape: set[str]) -> type[Message]:
-    """Decides which RPC a message is. Its type takes precedence: some programs send all fields."""
+    """Returns the Message subclass for a message. `shape` holds the fields seen in its type.
+
+    The type name takes precedence over the fields, because some programs send every field in every
+    message.
+    """
     name, request = message.fields.get("type", ""), type(message.request)
     is_vote, is_append = "vote" in name, bool(re.search("append.*entr", name))
     replies_to_rpc = request in (RequestVote, AppendEntries) and message.envelope.in_reply_to
@@ -238,7 +244,10 @@ def _note(case: str, message: Message, skipped: Sequence[str], **details: Any) -
 
 
 def _missing_fields(messages: Sequence[Message]) -> Iterator[Finding]:
-    """Yields a note for each field that no message of its class has, unless it changes nothing."""
+    """Yields a note for each required field that is absent from all messages of its RPC.
+
+    The note is omitted if earlier notes already disable all the checks that need the field.
+    """
     skipped = set[str]()
     for cls, field, checks in REQUIRED:
         group = [message for message in messages if type(message) is cls]
@@ -260,7 +269,7 @@ def _ambiguous_messages(messages: Sequence[Message], record: Record) -> Iterator
                 yield _note("relayed", message, EVERYTHING, field=field)
                 return
 
-    # A group's id is the same in its elections and in its AppendEntries.
+    # A field that identifies a Raft group has the same value in RequestVote and AppendEntries.
     for name in _varying_extras(appends):
         if _values(appends, name) & _values(votes, name) or GROUP_FIELD.search(name):
             yield _note("groups", appends[0], EVERYTHING, field=name)
@@ -271,7 +280,8 @@ def _ambiguous_messages(messages: Sequence[Message], record: Record) -> Iterator
             if message.fields["type"] != group[0].fields["type"]:
                 yield _note("two-types", group[0], checks, other_type=message.envelope.type)
                 return
-    # A field that also varies in AppendEntries, but never has the same value, is a counter.
+    # An unknown field that varies in RequestVote could mark pre-votes. If it also varies in
+    # AppendEntries, it is treated as a counter instead; group ids were ruled out above.
     for name in sorted({*_varying_extras(votes)} - {*_varying_extras(appends)})[:1]:
         yield _note("pre-votes", votes[0], CAMPAIGNS, field=name)
 

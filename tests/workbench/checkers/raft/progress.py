@@ -20,9 +20,10 @@ from workbench.model.finding import Finding
 from workbench.model.history import node_faults
 from workbench.model.record import Record
 
-MIN_OCCURRENCES = 10  # fewer could be a coincidence
+MIN_OCCURRENCES = 10  # fewer occurrences could be a coincidence
 MAX_ELECTION_TIMEOUT = 5 * SECOND  # longer than any timeout in the tutorial
-# A leader that sent nothing at all for this fraction of a follower's wait may have been stalled.
+# If a leader sent no AppendEntries to any node for this fraction of the time that a follower
+# waited, the leader's process may have stalled.
 MAX_STALL_FRACTION = 1 / 4
 
 
@@ -30,13 +31,14 @@ def violations(record: Record, messages: Sequence[Message]) -> Iterator[Finding]
     """Yields a warning for each liveness bug that the messages prove."""
     yield from _check_backtracking(messages)
     yield from _check_next_index(messages)
-    if not any(node_faults(record.history)):  # a kill or a pause explains any silence
+    if not any(node_faults(record.history)):  # a killed or paused leader cannot send heartbeats
         yield from _check_heartbeats(messages)
 
 
 def _check_backtracking(messages: Sequence[Message]) -> Iterator[Finding]:
     """After a rejection, a leader must retry with earlier entries or a snapshot (§5.3)."""
-    # By (leader, follower): rejections of the same index, each received before the next attempt.
+    # Consecutive rejections of the same index, by (leader, follower). A rejection counts only if
+    # the leader had received the previous rejection before it retried.
     streaks = defaultdict[tuple[str, str], list[AppendResult]](list)
     last_attempt = dict[tuple[str, str], tuple[int, int]]()  # (term, prev_index)
     for result in messages:
@@ -64,7 +66,11 @@ def _check_backtracking(messages: Sequence[Message]) -> Iterator[Finding]:
 
 
 def _check_next_index(messages: Sequence[Message]) -> Iterator[Finding]:
-    """Terms in a log never decrease, so no real entry can precede the placeholder of term 0."""
+    """A leader must not decrement nextIndex past the start of its log.
+
+    The log starts with a placeholder of term 0. Terms in a log never decrease, so no real entry can
+    precede the placeholder.
+    """
     appends = [message for message in messages if isinstance(message, AppendEntries)]
     starts = (append.prev_index for append in appends if append.prev_term == 0)
     start = min(starts, default=-math.inf)
@@ -116,7 +122,8 @@ def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
     This is not a violation, because an implementation may choose a long election timeout.
     """
     voters = {message.src for message in messages if isinstance(message, RequestVote)}
-    times = {voter: [record.metadata.start] for voter in voters}  # when each sent an RPC
+    # The send times of each voter's Raft messages.
+    times = {voter: [record.metadata.start] for voter in voters}
     for message in messages:
         if type(message) is not Message and message.src in voters:
             times[message.src].append(message.time)

@@ -10,7 +10,8 @@ from workbench.checkers.raft.messages import Message, violation
 from workbench.model.finding import Finding
 from workbench.model.protocol import SERVICE_TYPES
 
-VectorClock = dict[str, int]  # by node: the send time of its latest causally preceding message
+# Maps each node to the send time of its latest causally preceding message.
+VectorClock = dict[str, int]
 
 
 class Reads:

@@ -89,15 +89,18 @@ class LogEnd(NamedTuple):
     """The last entry that a node is known to have."""
 
     proof: Message  # the node's RequestVote or its acknowledgement
-    last: EntryId  # indexed as in RequestVote
-    acked: EntryId | None = None  # indexed as in AppendEntries; None if the proof is a RequestVote
-    late_append: AppendEntries | None = None  # arrived after the proof, but ends before `acked`
+    last: EntryId  # uses RequestVote's index numbering
+    # The same entry, indexed as in AppendEntries; None if `proof` is a RequestVote.
+    acked: EntryId | None = None
+    # An AppendEntries that arrived after `proof` but ends before `acked`.
+    late_append: AppendEntries | None = None
 
 
 class FollowerLogs:
     """Checks that nodes keep their entries (§5.3) and obey the election restriction (§5.4.1).
 
-    Tracks the end of each node's log, and forgets it once a leader could have overwritten it.
+    Tracks the last entry of each node's log, and discards that information once a leader could have
+    overwritten the entry.
     """
 
     def __init__(
@@ -106,9 +109,9 @@ class FollowerLogs:
         self._knowledge, self._elections, self._origin = knowledge, elections, origin
         self._index_offset = _index_offset(messages)
         self._heartbeats_check_log = _heartbeats_check_log(messages)
-        self.has_seen_ack = False  # acks without in_reply_to do not say what they acknowledge
+        self.has_seen_ack = False  # ignores acks that cannot be matched to a request
         self._ends: dict[str, LogEnd] = {}  # by node
-        # Requests that continue exactly at the end of the follower's log, so it must accept them.
+        # Requests whose previous entry is the follower's last entry. The follower must accept them.
         self._must_accept: dict[AppendEntries, LogEnd | None] = {}
 
     def on_send(self, message: Message) -> Iterator[Finding]:
@@ -132,11 +135,11 @@ class FollowerLogs:
             self._on_entries(message, self._ends[message.dest])
 
     def _is_in_latest_term(self, message: Message) -> bool:
-        """Returns whether the message's term is the latest that its sender can know of."""
+        """Whether the message's term is the highest term that its sender could have seen."""
         return self._knowledge.latest_term[message.src] == message.term
 
     def _on_campaign(self, request: RequestVote) -> Iterator[Finding]:
-        """A candidate votes for itself, and reveals where its log ends."""
+        """Handles a RequestVote: the candidate votes for itself and reveals its last entry."""
         if self._elections.campaigns[request.term, request.src] is not request:
             return
         yield from self._check_up_to_date(request, request)
@@ -174,7 +177,8 @@ class FollowerLogs:
 
     def _on_ack(self, ack: AppendResult, append: AppendEntries) -> None:
         """Records that a follower has the entries that it acknowledges."""
-        # It may have accepted only a prefix. Any extra integer could be its next_index.
+        # The follower may have accepted only a prefix of the entries, and any unknown integer field
+        # could be its next_index. Assume the shortest such prefix.
         limits = (number - 1 for number in ack.extras.values() if type(number) is int)
         index = min([append.last_index, *limits])
         if index > self._origin and index in append.terms and self._is_in_latest_term(ack):
@@ -212,7 +216,8 @@ def _heartbeats_check_log(messages: Sequence[Message]) -> bool:
 def _index_offset(messages: Sequence[Message]) -> float:
     """Returns an entry's index in RequestVote minus its index in AppendEntries, or UNKNOWN_INDEX.
 
-    The first entry of a leader's term directly follows the last entry that it campaigned with.
+    The offset can be inferred because a leader's first new entry directly follows the last entry
+    that the leader reported in its RequestVote.
     """
     last_entries, offsets = dict[tuple[int, str], EntryId](), set[float]()
     for request in messages:
@@ -247,15 +252,18 @@ class Commits:
         self._knowledge, self._elections, self._leaders = knowledge, elections, leaders
 
         # Upper bounds on what leaders can know about their followers
-        self._acked: dict[Message, Delivered | None] = {}  # the most that each ack can cover
+        # An upper bound on the entries that each ack covers.
+        self._acked: dict[Message, Delivered | None] = {}
         self._matches = defaultdict[int, dict[str, Delivered]](dict)  # by term, then by follower
-        self._committable = defaultdict[int, float](lambda: -math.inf)  # by followers required
+        # The highest index that may be committed, by the number of followers required.
+        self._committable = defaultdict[int, float](lambda: -math.inf)
 
         # Writes
         self._requests: dict[str, Message | None] = {}  # by sender and body; None if sent twice
         self._times_written = Counter[str]()  # how many clients asked to write each key and value
         self._latest_entries: dict[str, AppendEntries] = {}  # by leader
-        self._entries_before: dict[Message, AppendEntries | None] = {}  # by a client's request
+        # Maps a client's request to the last entries that its receiver had sent before it.
+        self._entries_before: dict[Message, AppendEntries | None] = {}
         self._seen_entries = set[EntryId]()
         self._positions: dict[Message, tuple[int, int]] = {}  # (index, term) by request
         self._replies: dict[Message, WriteReply] = {}  # by request
@@ -263,7 +271,7 @@ class Commits:
 
     @property
     def has_seen_commit(self) -> bool:
-        """Whether any entry is known to be committed. If not, this monitor has checked nothing."""
+        """Whether any entry is known to be committed. Until then, the checks pass vacuously."""
         return bool(self._committed)
 
     def on_send(self, message: Message) -> Iterator[Finding]:
@@ -289,16 +297,15 @@ class Commits:
             self._requests[key] = None if key in self._requests else message
 
     def on_receive(self, ack: Message) -> None:
-        """Advances what a leader may commit when an acknowledgement reaches it."""
+        """Updates the highest index that a leader may commit when it receives an ack."""
         acked = self._acked.get(ack)
         is_rejection = isinstance(ack, AppendResult) and not ack.success
         if not acked or is_rejection or self._elections.leader(acked.term) != ack.dest:
             return
         matches = self._matches[acked.term]
         matches[ack.src] = max(acked, matches.get(ack.src, acked))  # acks may be reordered
-        on_all_voters = (
-            -math.inf
-        )  # such an entry is safe even if it is from an earlier term (§5.4.2)
+        # An entry stored on every voter is safe even if it is from an earlier term (§5.4.2).
+        on_all_voters = -math.inf
         if matches.keys() >= self._elections.voters - {ack.dest}:
             on_all_voters = min(match.last_index for match in matches.values())
         indices = sorted((match.last_index_in_term for match in matches.values()), reverse=True)
@@ -306,7 +313,7 @@ class Commits:
             self._committable[followers] = max(self._committable[followers], index, on_all_voters)
 
     def _on_entry(self, append: AppendEntries, index: int, term: int) -> Iterator[Finding]:
-        """Matches a new entry to a request, if it contains the request's whole body and sender."""
+        """Links a new entry to a request if the entry contains the request's body and sender."""
         if index == append.prev_index or EntryId(term, index) in self._seen_entries:
             return
         self._seen_entries.add(EntryId(term, index))
@@ -319,9 +326,10 @@ class Commits:
                 yield from self._check_reply(request)
 
     def _check_reply(self, request: Message) -> Iterator[Finding]:
-        """A leader replies only once a majority has the entry and one of the current term (§5.4.2).
+        """A leader must not reply to a write before the write's entry is committed (§5.4.2).
 
-        The check needs both the reply and the entry, which may be sent in either order.
+        A majority must store both that entry and an entry from the leader's current term. The check
+        runs once the reply and the entry have both been sent, in either order.
         """
         if request not in self._replies or request not in self._positions:
             return
@@ -336,11 +344,11 @@ class Commits:
             yield self._premature_reply(reply, EntryId(term, index), observed.proof)
 
     def _check_round_trip(self, request: Message) -> Iterator[Finding]:
-        """Between a write and its reply, a majority must acknowledge entries sent in that time.
+        """A leader must replicate new entries to a majority between a write and its reply.
 
-        Unlike `_check_reply`, this works with any format of entries. It applies only to writes
-        that certainly need a new entry: a forwarded one may be a retry, and one that repeats a
-        value may change nothing.
+        Unlike `_check_reply`, this check works with any entry format. It applies only to writes
+        that certainly need a new entry. That excludes a forwarded write, which may be a retry, and
+        a write that repeats a value, which may change nothing.
         """
         reply = self._replies[request]
         body = request.envelope.content
@@ -393,7 +401,10 @@ class Commits:
 
 
 def _without_ids(body: dict[str, Any]) -> str:
-    """Serializes an object canonically. Omits ids, which a leader may add to a request it logs."""
+    """Serializes an object canonically.
+
+    Client and node ids are omitted, because a leader may add them to a request when it logs it.
+    """
     fields = {name: v for name, v in body.items() if not QUOTED_ID.fullmatch(json.dumps(v))}
     return json.dumps(fields, sort_keys=True)
 
