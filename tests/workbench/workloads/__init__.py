@@ -1,8 +1,8 @@
-"""Workloads: the operations that clients generate, the requests they send, and their checker.
+"""Workloads. Each defines the operations that clients generate, their requests, and a checker.
 
 `workload.py` defines the base class, and `txn.py` the base of the two transactional workloads.
-Every other module defines one workload and is discovered automatically. Its docstring is the text
-of `./maelstrom test -w NAME --help`.
+Every other module defines one workload and is discovered automatically. Each such module's
+docstring is the text of `./maelstrom test -w NAME --help`.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ def check_history(
 ) -> Verdict:
     """Runs the named workload's checker. Raises HistoryError if the history does not fit it.
 
-    A run that `stopped_early` never got to its final reads.
+    Pass `stopped_early=True` if the run ended before its final reads.
     """
     workload = WORKLOADS[name](random.Random(), settings or Settings())
     kinds = dict.fromkeys(op.f for op in client_events(ops))

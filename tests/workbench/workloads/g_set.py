@@ -30,7 +30,10 @@ from workbench.workloads.workload import FINAL, Perform, Workload, expect_list
 
 
 class SetWorkload(Workload):
-    """The base of g-set and broadcast: an even mix of reads and of adds of 0, 1, 2, ..."""
+    """The base class of g-set and broadcast. Generates an even mix of reads and adds.
+
+    The added elements are 0, 1, 2, and so on.
+    """
 
     final_operation = "read"
     add_f: ClassVar[str]  # the name of the operation that adds an element

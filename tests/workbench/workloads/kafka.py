@@ -62,7 +62,7 @@ Offsets = dict[str, int]  # by key
 ASSIGN_PROBABILITY = 1 / 64
 # The probability that an assign also includes all keys that have unpolled messages.
 CATCH_UP_PROBABILITY = 1 / 3
-MEAN_CRASH_INTERVAL_SECONDS = 30  # per thread
+MEAN_CRASH_INTERVAL_SECONDS = 30  # the mean time between crashes of each client thread
 MAX_FINAL_POLL_INTERVAL_SECONDS = 0.4
 SEND, POLL = Keyword("send"), Keyword("poll")
 
@@ -215,5 +215,5 @@ def _merge_max(offsets: Offsets, others: Mapping[str, int]) -> None:
 
 
 def _sorted_keys(keys: Mapping[str, Any]) -> list[str]:
-    """Sorts decimal strings numerically. Unlike `int`, tolerates any key that a node returns."""
+    """Sorts decimal strings numerically, without raising an error for a non-numeric key."""
     return sorted(keys, key=lambda key: (len(key), key))

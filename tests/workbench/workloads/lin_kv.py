@@ -34,8 +34,8 @@ from workbench.model.protocol import Client
 from workbench.model.verdict import Verdict
 from workbench.workloads.workload import Invocation, Worker, Workload
 
-# A key is replaced once more processes than this have used it. Each extra process stands for an
-# operation with an unknown outcome, and those make a key expensive to check.
+# A key is retired once more than this many processes have used it. A thread gets a new process
+# after each operation with an unknown outcome, and such operations make a key expensive to check.
 PROCESS_LIMIT = 20
 VALUE_COUNT = 5
 
@@ -58,17 +58,18 @@ class LinKv(Workload):
         super().__init__(rng, settings)
         self._group_size = 2 * settings.node_count
         self._keys: dict[int, int] = {}  # each group's current key
-        self._processes: dict[int, set[int]] = {}  # the processes that have used that key
+        # The processes that have used each group's current key.
+        self._processes: dict[int, set[int]] = {}
         self._next_key = 0
         self._is_read, self._last_time = False, -1.0
 
     def next_invocation(
         self, free: Sequence[Worker], workers: Sequence[Worker], now: float
     ) -> Invocation | None:
-        # Alternate between reads and updates, so that a read can notice a lost update before the
-        # next update hides it. Operations that start at the same time are of the same kind. If all
-        # workers for that kind are busy, the operation is skipped rather than replaced by the other
-        # kind.
+        # Alternate between reads and updates, so that a read can detect a lost update before the
+        # next update hides it. Operations that start at the same time are all reads or all updates.
+        # If all workers for the current kind are busy, the operation is skipped rather than
+        # replaced by one of the other kind.
         if now != self._last_time:
             self._is_read, self._last_time = not self._is_read, now
         candidates = [worker for worker in free if self._is_reader(worker) == self._is_read]

@@ -23,7 +23,7 @@ from workbench.model.protocol import Client
 from workbench.model.verdict import Verdict
 from workbench.workloads.workload import Workload, expect_integer
 
-# Maelstrom also adds 0. It is omitted here because losing such an add cannot be detected.
+# Maelstrom also uses a delta of 0. It is omitted here because a lost add of 0 cannot be detected.
 DELTAS = -5, -4, -3, -2, -1, 1, 2, 3, 4
 
 

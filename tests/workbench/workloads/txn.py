@@ -1,4 +1,4 @@
-"""The base of the two transactional workloads, and the micro-op generator that kafka shares."""
+"""The base class of the transactional workloads, and a micro-op generator that kafka also uses."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ MicroOp = tuple[str, int, int | None]  # f, key and value; the value of a read i
 class MicroOpGenerator:
     """Generates an even mix of reads and writes (elle.txn/wr-txns).
 
-    A list of --key-count keys is in use at any time, and each is twice as likely to be chosen as
-    the one before it. The values written to a key are 1, 2, 3, and so on. After
+    At any time, --key-count keys are active, and each is twice as likely to be chosen as the
+    previous key in the list. The values written to a key are 1, 2, 3, and so on. After
     --max-writes-per-key writes, the key is replaced by a new one.
     """
 
@@ -77,7 +77,7 @@ class TxnWorkload(Workload):
         return [self._parse_micro_op(mop) for mop in expect_list(reply, "txn") or ()]
 
     def is_valid_read(self, value: Any) -> bool:
-        """Whether a read's result has the right type. Any value does by default."""
+        """Whether a read's result has a valid type. By default, every value is valid."""
         return True
 
     def _parse_micro_op(self, mop: Any) -> list[Any]:

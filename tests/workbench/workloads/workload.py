@@ -58,13 +58,13 @@ class Workload(ABC):
     reads: ClassVar[frozenset[str]] = frozenset()
     # Kinds of operation that may fail every time. Any other kind must succeed at least once.
     may_all_fail: ClassVar[frozenset[str]] = frozenset()
-    # The operation with which each thread ends the run, after the nodes have had time to recover.
+    # The operation that each thread performs at the end of the run, after the recovery period.
     final_operation: ClassVar[str | None] = None
-    # If False, a client leaves the network after an unknown outcome, and a late reply to it is a
-    # protocol violation.
+    # If False, a client is disconnected and replaced after an operation with an unknown outcome. A
+    # late reply to the disconnected client is a protocol violation.
     reuses_clients: ClassVar[bool] = False
     catches_errors: ClassVar[bool] = True  # if False, even a definite error is recorded as :info
-    timeout: ClassVar[float | None] = 5.0  # seconds; None derives it from --latency
+    timeout: ClassVar[float | None] = 5.0  # in seconds; if None, it is derived from --latency
     # --concurrency must be a multiple of this number times the node count.
     threads_per_node: ClassVar[int] = 1
     is_linearizable: ClassVar[bool] = False  # whether reads must return the latest write
