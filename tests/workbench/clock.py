@@ -1,4 +1,4 @@
-"""Controls what would make a run nondeterministic: time, randomness and signals.
+"""Controls the sources of nondeterminism in a run: time, randomness and signals.
 
 A run gets its time from its event loop, so the same code runs in real time or, in a simulation, in
 virtual time. Times are in seconds since the loop started, unless they are marked as ns.
@@ -133,7 +133,7 @@ class VirtualTime(asyncio.AbstractEventLoop):
 
     def __init__(self) -> None:
         self._now = 0.0
-        self._calls: list[tuple[float, int, Timer]] = []  # a heap by due time
+        self._calls: list[tuple[float, int, Timer]] = []  # a min-heap ordered by due time
         self._tie_breakers = count()
 
     def time(self) -> float:
@@ -157,8 +157,8 @@ class VirtualTime(asyncio.AbstractEventLoop):
             task = self.create_task(main)
             while not task.done():
                 if not self._calls:
-                    # Nothing is left to run. The handler cancels all tasks, which schedules new
-                    # calls.
+                    # Nothing is left to run. The exception handler cancels all tasks, and the
+                    # cancellations schedule new calls.
                     self.call_exception_handler({"exception": Deadlock()})
                 self._now, _, call = heappop(self._calls)
                 if not call.is_cancelled:
@@ -251,7 +251,7 @@ watchdog = Watchdog()  # a singleton, because a process has only one real-time i
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Within the block, makes the STOP_SIGNALS raise Interrupted, and enables the watchdog."""
+    """A context manager that enables the watchdog and makes STOP_SIGNALS raise Interrupted."""
 
     def interrupt(number: int, frame: object) -> None:
         raise Interrupted(signal.Signals(number).name)

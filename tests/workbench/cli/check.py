@@ -1,4 +1,4 @@
-"""`./maelstrom check`: checks recorded histories, whether ours or another tool's."""
+"""`./maelstrom check`: checks histories recorded by the workbench or by another tool."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def main(argv: list[str]) -> int:
 
 
 def check_path(path: Path, workload: str = "", **overrides: Any) -> Iterator[CheckResult]:
-    """Checks each history in a file or a run's folder. A malformed history is unknown.
+    """Checks each history in a file or a run's folder. A malformed history gets an unknown verdict.
 
     `overrides` are fields of `Settings`. For a folder, the run's own workload takes precedence over
     `workload`, and the verdict also reflects the other checks in the run's results.edn, such as
@@ -197,7 +197,10 @@ def _check(
 
 
 def _infer_workload(ops: list[Op]) -> str:
-    """Returns the workload that has these operations. Raises HistoryError if that is ambiguous."""
+    """Infers the workload from a history's operations.
+
+    Raises HistoryError if no workload matches, or if the match is ambiguous.
+    """
     names = matching_workloads(ops)
     if DEFAULT_WORKLOAD in names:
         return DEFAULT_WORKLOAD
@@ -221,7 +224,7 @@ def _read_results(folder: Path) -> Results | None:
 
 
 def _with_run_results(result: CheckResult, results: Results | None) -> CheckResult:
-    """Merges in the verdicts from results.edn other than the workload's, such as availability."""
+    """Adds the verdicts of the other checks in results.edn, such as availability, to `result`."""
     if results is None:
         return replace(
             result, notes=["results.edn cannot be read, so only the history was checked"]

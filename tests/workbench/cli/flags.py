@@ -1,7 +1,7 @@
 """The flags of `./maelstrom test`, and the argument types that all commands share.
 
 FLAGS defines each flag, and `parse` turns a command line into `Options`. To add a flag, add it to
-FLAGS and give `Options` a field of the same name, which also holds its default.
+FLAGS and give `Options` a field of the same name. The field's default is the flag's default.
 """
 
 from __future__ import annotations
@@ -159,7 +159,10 @@ LENIENT_HELP = (
 
 
 class Flag:
-    """The arguments for `add_argument`, and whether the flag is missing from the real Maelstrom."""
+    """The definition of a command-line flag, as arguments for argparse's `add_argument`.
+
+    `is_extension` is True for a flag that the real Maelstrom does not support.
+    """
 
     def __init__(
         self, name: str, help: str, short: str = "", is_extension: bool = False, **kwargs: Any
@@ -170,7 +173,7 @@ class Flag:
         self.kwargs = kwargs
 
 
-FLAGS = {  # by section of --help
+FLAGS = {  # grouped by their section in --help
     "basic options": [
         Flag(
             "--workload",
@@ -500,7 +503,7 @@ def usage_error(message: str) -> NoReturn:
 
 
 def add_flags(command: Sequence[str], *flags: str) -> tuple[str, ...]:
-    """Returns the command with `flags` appended, but ahead of the arguments for the nodes."""
+    """Returns the command with `flags` inserted after its own flags, before any node arguments."""
     split = _end_of_flags(command)
     return (*command[:split], *flags, *command[split:])
 

@@ -143,9 +143,10 @@ def _one_line_verdict(
 
 
 def _save(record: Record, files: Mapping[str, Any]) -> OSError | None:
-    """Writes the run and the checker's files.
+    """Saves the run's record and the files that the checker produced.
 
-    Returns an error such as a full disk instead of raising it, so that the verdict is still shown.
+    If a write fails, for example on a full disk, the OSError is returned instead of raised, so that
+    the verdict is still shown.
     """
     try:
         run_files.write_run(record)

@@ -103,11 +103,11 @@ def keyed(entries: Mapping[str, Any]) -> dict[Keyword, Any]:
 
 
 def identity(value: Any) -> Any:
-    """Returns a hashable stand-in for `value` that compares as the value would in Clojure.
+    """Returns a hashable key for `value` that follows Clojure's equality rules.
 
     In Python, 1 == 1.0 == True; in Clojure they are three different values. None, integers,
     strings, keywords and symbols are returned unchanged. Anything else becomes a Symbol that holds
-    the value's EDN text, so `dumps` prints the stand-in just like the value.
+    the value's EDN text, so `dumps` prints the key just like the original value.
     """
     if value is None or type(value) in (int, str) or isinstance(value, Keyword | Symbol):
         return value

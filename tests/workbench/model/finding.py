@@ -54,7 +54,7 @@ HistoryCode = Literal[
     "vacuous-model",
     "wrong-final-count",
 ]
-# Raft's safety invariants. Most have a page of the same name in `make why`.
+# Raft's safety invariants. For most of them, `make why` generates a page of the same name.
 RaftSafetyCode = Literal[
     "election-safety",
     "vote-once",
@@ -156,7 +156,7 @@ class Finding:
     events: list[int] = field(default_factory=list)  # indices in the history
     messages: list[int] = field(default_factory=list)  # ids in the journal
     time: int | None = None  # ns
-    count: int = 1  # number of occurrences; the other fields describe the first
+    count: int = 1  # number of occurrences; the other fields describe the first occurrence
     details: Mapping[str, Any] = field(default_factory=dict)
 
     @property

@@ -142,7 +142,7 @@ def show(value: Any, length: int = MAX_VALUE_CHARS) -> str:
 def completed_operations(
     ops: Iterable[Op], pending: dict[int | str, Op] | None = None
 ) -> Iterator[Operation]:
-    """Yields the clients' operations in order of completion, without those still outstanding.
+    """Yields the clients' operations in order of completion, skipping incomplete operations.
 
     `pending` maps each process to its outstanding invocation; pass the same dict again to process a
     history incrementally. Raises HistoryError for a completion without an invocation. Transactions

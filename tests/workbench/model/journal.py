@@ -56,8 +56,9 @@ class Envelope:
     received_at: list[int] = field(default_factory=list)  # ns; empty if it was not received
     msg_id: Any = None
     in_reply_to: Any = None
-    lost: str = ""  # the fault that dropped it, or "down" if the receiver was not running
-    # False if `body` was truncated. Parsing cannot detect that, as the rest may be valid JSON.
+    lost: str = ""  # the fault that dropped the message, or "down" if the receiver was not running
+    # False if `body` was truncated. A flag is needed because a truncated body may still be valid
+    # JSON.
     is_whole: bool = True
 
     @property
@@ -80,7 +81,8 @@ class Envelope:
 class Journal(dict[int, Envelope]):
     """The messages of a run by id, in the order sent. Ids are consecutive and start at 0.
 
-    To bound memory, a run with more than MAX_MESSAGES_KEPT messages loses those in the middle.
+    To bound memory, the journal evicts messages from the middle of the run once it holds
+    MAX_MESSAGES_KEPT messages.
     """
 
     def __init__(self, messages: Iterable[Envelope] = ()) -> None:

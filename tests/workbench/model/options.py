@@ -14,7 +14,7 @@ from typing import Any
 
 DEFAULT_WORKLOAD = "lin-kv"  # also assumed for a history that matches several workloads
 DEFAULT_NODES = ("n1", "n2", "n3", "n4", "n5")
-# The number of configurations that the lin-kv checker may explore. Each takes about 400 bytes.
+# The number of configurations that the lin-kv checker may explore. Each uses about 400 bytes.
 DEFAULT_BUDGET = 1_200_000
 CAS_NO_EFFECT, CAS_MISMATCH = "nothing", "mismatch"  # the values of --failed-cas
 JEPSEN_KINDS = ("one", "majority", "majorities-ring", "minority-third")  # partition kinds
@@ -49,7 +49,7 @@ class Options(Settings):
     workload: str = DEFAULT_WORKLOAD
     bin: Path
     args: tuple[str, ...] = ()  # passed to the binary
-    node_count: int = field()  # required here, unlike in Settings
+    node_count: int = field()  # required; field() removes the default inherited from Settings
     nodes: tuple[str, ...] = DEFAULT_NODES  # node names; empty if --node-count is given
     concurrency: int
     time_limit: float = 60
@@ -85,7 +85,7 @@ class Options(Settings):
     log_net_recv: bool = False
 
     command: tuple[str, ...] = ()  # the command line that the user typed, with --seed added
-    notes: tuple[str, ...] = ()  # remarks about implied or ignored flags, printed at startup
+    notes: tuple[str, ...] = ()  # messages about implied or ignored flags, printed at startup
 
     @property
     def node_ids(self) -> list[str]:

@@ -77,7 +77,7 @@ class ProtocolViolation(RunFailure):
 
 
 class Aborted(RunFailure):
-    """Stops a run that cannot continue, such as after a node exits, and makes it invalid."""
+    """The run cannot continue, for example because a node exited. The run is invalid."""
 
 
 class Client(Protocol):

@@ -52,7 +52,7 @@ class RequestTimeout:
 
     time: int  # ns
     id: int  # the request's id in the journal
-    pipes: dict[str, Pipes]  # by node
+    pipes: dict[str, Pipes]  # keyed by node id
 
 
 @dataclass
@@ -61,11 +61,13 @@ class Metadata:
 
     # The requests that timed out. If there are many, only the earliest are kept.
     unanswered: list[RequestTimeout] = field(default_factory=list)
-    live_findings: list[Finding] = field(default_factory=list)  # found while the test ran
+    # Findings reported while the test was running.
+    live_findings: list[Finding] = field(default_factory=list)
     checker_findings: list[Finding] = field(default_factory=list)
-    # The id of the client behind each event of the history, such as "c7"; "" for the nemesis.
+    # For each event in the history, the id of its client, such as "c7", or "" for a nemesis event.
     clients: list[str] = field(default_factory=list)
-    # By history index: the journal id of the latest request that the event's client had sent
+    # For each event in the history, the journal id of the latest request that its client had sent,
+    # or -1 for a nemesis event.
     requests: list[int] = field(default_factory=list)
     violation: Finding | None = None  # a protocol violation or, with --strict, the first warning
     abort: Finding | None = None  # why the run could not continue
@@ -125,7 +127,7 @@ class Record:
 
     @property
     def options(self) -> Options:
-        """The options of one of our own runs. Raises ValueError if they are not known."""
+        """The run's options. Raises ValueError if they are unknown, as for another tool's run."""
         if self.known_options is None:
             raise ValueError(f"the options of the run in {self.folder} are not known")
         return self.known_options
@@ -181,7 +183,8 @@ class Record:
     def cause_or(self, severity: Severity) -> Severity:
         """Returns "cause" if the run is invalid, and otherwise `severity`.
 
-        This makes a bug in a node the first thing reported when it may explain a failed run.
+        Causes are printed first, so a bug that may explain a failed run appears at the top of the
+        output.
         """
         return "cause" if self.valid is False else severity
 
@@ -230,9 +233,9 @@ class Record:
 
     @CachedQuery
     def calls(self) -> dict[int, Call]:
-        """All requests from clients and nodes, with their replies, by the request's journal id."""
+        """All requests from clients and nodes, with their replies, keyed by request journal id."""
         calls: dict[int, Call] = {}
-        latest: dict[tuple[str, str], Call] = {}  # by (sender, msg_id)
+        latest: dict[tuple[str, str], Call] = {}  # keyed by (sender, msg_id)
         for message in self.messages:
             is_reply = message.in_reply_to is not None or self.is_client(message.dest)
             if is_reply:
@@ -271,7 +274,7 @@ class Record:
 
     @CachedQuery
     def operations(self) -> dict[int, Operation]:
-        """The completed operations, each under the indices of both its events."""
+        """Maps an event's index to its operation. Only completed operations are included."""
         completed = completed_operations(self.history)
         return {op.index: each for each in completed for op in (each.invocation, each.completion)}
 
@@ -283,8 +286,8 @@ class Record:
     def unanswered(self) -> list[tuple[RequestTimeout, Call]]:
         """The requests that timed out, each with its entry in `calls`.
 
-        A request is left out if the journal evicted messages from the time when it was pending,
-        because its reply could be among them.
+        A request is left out if the journal evicted messages while the request was pending, because
+        its reply could be among them.
         """
         start, end = self.gap
         return [

@@ -139,7 +139,7 @@ def invalid_parts(results: Results, path: str = "") -> Iterator[Finding]:
 
 
 def type_change(value: Any, written: Container[Any], *key: Any) -> dict[str, Any]:
-    """Detects that an integer was written, but was read back as a float or a string.
+    """Detects a written integer that was read back as a float or a string.
 
     Some languages convert integers to floats, or to strings when they are the keys of an object.
     `value` is the value that was read, after conversion by `edn.identity` (which turns a float into

@@ -1,4 +1,4 @@
-"""Everything that the user reads.
+"""Produces all user-facing output.
 
 console      log lines and the progress line, while a test runs
 summary      the table and the findings that are printed after it

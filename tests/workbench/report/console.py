@@ -38,7 +38,7 @@ class Console:
 
     def __init__(self, is_quiet: bool = False) -> None:
         self._is_quiet = is_quiet
-        self.log: list[str] = []  # all lines, including those hidden from stdout
+        self.log: list[str] = []  # all lines, including those not printed to stdout
         # Saved now, because sys.stdout is redirected while a simulated node's code runs.
         self._out = sys.stdout
         self._is_terminal = self._out.isatty() and os.environ.get("TERM") != "dumb"
@@ -107,7 +107,10 @@ class Console:
 
 
 async def alert_problems(record: Record, console: Console) -> None:
-    """Prints a real-time test's first warning, and operations that never succeed, right away."""
+    """Reports problems while a real-time test is still running.
+
+    It prints the first warning, and an alert if some kind of operation never succeeds.
+    """
 
     def first_warning(record: Record) -> list[Finding]:
         return [each for each in record.metadata.live_findings if each.severity == "warning"][:1]
@@ -131,8 +134,8 @@ class Progress(Observer):
         self._record, self._console = record, console
         self.states: dict[str, State] = {}  # the role that each node last logged
         self._events_read = 0
-        self._invocations: dict[int | str, Op] = {}  # pending, by process
-        self._completions: Counter[str] = Counter()  # by outcome
+        self._invocations: dict[int | str, Op] = {}  # each process's pending invocation
+        self._completions: Counter[str] = Counter()  # the number of operations with each outcome
         self._latencies: deque[int] = deque(maxlen=LATENCY_WINDOW)  # ns
 
     def on_op(self, worker: int | str, op: Op) -> None:
@@ -193,7 +196,8 @@ class Progress(Observer):
         if leadership := leader(self.states):
             node_id, term = leadership
             parts.append(f"leader {node_id} (term {term})")
-        # Mention a missing leader only if the nodes log roles; other nodes may not have one.
+        # Print "no known leader" only if the nodes log Raft roles. A program that logs no roles may
+        # not use a leader at all.
         elif self.states:
             parts.append("no known leader")
         return ", ".join([*parts, faults] if faults else parts)

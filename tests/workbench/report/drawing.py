@@ -163,14 +163,14 @@ def _draw_cycle(finding: Finding, record: Record) -> str:
 
 TRACK_LEFT = 110
 TRACK_HEIGHT = 54  # one track per process
-STEP_SPACING = 6  # between consecutive linearization points
+STEP_SPACING = 6  # the distance between consecutive linearization points
 # The minimum distance between events. It leaves room for several linearization points.
 EVENT_SPACING = 50
 MAX_LABEL_CHARS = 24
 
 
 def _draw_linearizations(analysis: Analysis, record: Record) -> str:
-    """Draws the operations around one that cannot be linearized. Time runs from left to right.
+    """Draws a non-linearizable operation and its neighbors. Time runs from left to right.
 
     Each chain of arrows is one attempt to linearize the history. Its last arrow is red, and points
     at the operation that cannot be linearized.

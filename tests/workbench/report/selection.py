@@ -2,8 +2,8 @@
 
 Each request is paired with its reply to form an *exchange*, and repeated exchanges are *folded*,
 that is, collapsed into one with a count. Each exchange then gets a *weight*, which estimates its
-relevance to the first anomaly. When space is short, those with the lowest weights are omitted. The
-messages that prove the anomaly are *marked* (▶ in a trace), and are always shown.
+relevance to the first anomaly. When space is short, the exchanges with the lowest weights are
+omitted. The messages that prove the anomaly are *marked* (▶ in a trace), and are always shown.
 """
 
 from __future__ import annotations
@@ -28,16 +28,17 @@ from workbench.report import witness
 WRITE_REQUEST = re.compile(r'"type": "(?!read|txn|poll)|\["(w|append)"')
 # Matches an integer, but not digits that are part of a float or of a name like n0.
 INTEGER = re.compile(r"(?<![A-Za-z\d.])\d+(?!\.?\d)")
-# If the run was aborted, for example by a crash, this many final messages are shown individually,
-# because one of them may have caused it.
+# If the run was aborted, for example by a crash, this many of the last messages are shown
+# individually, because one of them may have caused the abort.
 CRASH_SUSPECTS = 6
 # Identical exchanges are collapsed into one line if there are at least this many.
 MIN_IDENTICAL_TO_FOLD = 2
 # Exchanges that differ only in their numbers, such as heartbeats, count as similar. They are
 # collapsed into one line if there are at least this many.
 MIN_SIMILAR_TO_FOLD = 10
-# How much a message's type adds to its weight, where containing a key or value of the anomaly adds
-# 1. Both amounts are divided by how often the type, key or value occurs.
+# The weight that a message gets for its type. For comparison, a message gets a weight of 1 for
+# containing one of the anomaly's keys or values. Both amounts are divided by how often the type,
+# key or value occurs.
 TYPE_WEIGHT = 0.3
 # When a trace has to be shortened, lines whose weight is below this fraction of the most relevant
 # ordinary message's weight are omitted, even if there is room for them.
@@ -65,14 +66,15 @@ class Exchange:
 
 
 class Selection:
-    """The weighted exchanges of a run, from the end of its setup until its failure is evident."""
+    """A run's weighted exchanges, from the end of setup to the point of failure."""
 
     def __init__(self, record: Record) -> None:
         self._record = record
         self.marked = witness.message_ids(record)
         self.stale_reads = _stale_reads(record)
-        # The integers that the first anomaly mentions, as strings. `keys` has those in its keys,
-        # and `values` has those in either its keys or its values.
+        # The integers that the first anomaly mentions, as strings. `self.keys` holds the integers
+        # in the anomaly's keys, and `self.values` holds the integers in both its keys and its
+        # values.
         reason = witness.first_reason(record)
         keys, values = (reason.keys, reason.values) if reason else ([], [])
         self.keys = set(integers_in(edn.dumps(keys)))
@@ -84,7 +86,8 @@ class Selection:
     def messages(self, limit: int) -> list[Envelope]:
         """Returns the most relevant messages, in the order sent.
 
-        These are all messages that prove the anomaly, and as many others as `limit` allows.
+        The result includes every message that proves the anomaly, and as many other messages as
+        `limit` allows.
         """
         weights = {
             message.id: math.inf if message.id in self.marked else exchange.weight
@@ -100,8 +103,8 @@ class Selection:
 
         This applies to clients' reads and to traffic between servers. Repetitions are not collapsed
         across a *barrier*, an exchange whose position in the order matters. Every exchange that
-        proves the anomaly is a barrier. Client reads are also separated by every client write, and
-        traffic between servers by the last client write.
+        proves the anomaly is a barrier. In addition, every client write is a barrier for client
+        reads, and the last client write is a barrier for traffic between servers.
         """
         pinned = set(self.marked)
         if self._record.metadata.abort:
@@ -184,9 +187,9 @@ class Selection:
     def _share_weight_with_requests(self) -> None:
         """Adjusts weights so that a client's request is shown with the messages that it causes.
 
-        These are taken to be the messages that its node sends or receives while the request is
-        pending. The request's weight is raised to the highest of their weights, and each of their
-        weights is raised to at least half of the request's.
+        A request is assumed to cause every message that its node sends or receives while the
+        request is pending. The request's weight is raised to the highest weight among those
+        messages, and each message's weight is raised to at least half of the request's weight.
         """
         pending: list[Exchange] = []
         for exchange in self.exchanges:

@@ -39,7 +39,7 @@ def conclusion(record: Record, findings: Sequence[Finding]) -> Iterator[str]:
 
 
 def summary(record: Record) -> list[str]:
-    """Returns the table of operations and the lines below it, or [] if none completed."""
+    """Returns the lines of the operations table and its footer, or [] if no operation completed."""
     if not record.operation_count:
         return []
     ops = operations(record.history)

@@ -138,7 +138,7 @@ class _MessageLines:
             for message in record.messages
             if message.id in self._selection.marked and record.is_client(message.dest)
         ]
-        self._last_arrival: Counter[tuple[str, str]] = Counter()  # by sender and receiver
+        self._last_arrival: Counter[tuple[str, str]] = Counter()  # keyed by (sender, receiver)
         # For each participant, the (time, id) of every message that it sent or received.
         self._activity: dict[str, list[tuple[int, int]]] = defaultdict(list)
         for exchange in self._selection.exchanges:
@@ -174,8 +174,8 @@ class _MessageLines:
     def _delivery_note(self, message: Envelope) -> str:
         """Returns a note on how a message was delivered, or "" if there is nothing unusual.
 
-        The note says that the message was lost, or gives its arrival time if the order of the
-        trace's lines would suggest an earlier one.
+        The note reports that the message was lost or is still in flight. If the message arrived
+        later than its position in the trace suggests, the note gives the arrival time.
         """
         link = message.src, message.dest
         previous_arrival = self._last_arrival[link]
@@ -283,7 +283,7 @@ def _event(time: int, node: str, text: str) -> Line:
 
 
 def network_events(record: Record) -> list[Line]:
-    """Returns lines for duplicated writes, the ends of faults, and a value that never arrived."""
+    """Returns trace lines for duplicated writes, healed faults, and undelivered values."""
     end = witness.end(record)
     lines = [*_duplicated_writes(record), *_fault_ends(record)]
     return [*(line for line in lines if line.time <= end), *_missing_value(record)]
@@ -302,7 +302,7 @@ def _duplicated_writes(record: Record) -> Iterator[Line]:
 def _fault_ends(record: Record) -> Iterator[Line]:
     """Yields a line such as "partition ends" for each kind of fault that dropped messages.
 
-    The line is placed where the fault first stops after the last message that it dropped.
+    The line's time is that of the first stop event after the fault's last dropped message.
     """
     last_drop = {message.lost: message.sent_at for message in record.messages}  # by fault
     for op in record.history:
@@ -313,7 +313,7 @@ def _fault_ends(record: Record) -> Iterator[Line]:
 
 
 def _missing_value(record: Record) -> Iterator[Line]:
-    """Yields a line that points out that a written value never reached the node that was read.
+    """Yields a line if a written value never reached the node that served a later read.
 
     This applies if the first operation that proves the failure is a write, the last is a read on
     another node that lacks the value, and no message carried the value to that node in between.

@@ -1,6 +1,6 @@
 """Finds the witness of a failed run: the operations and messages that prove the failure.
 
-A run can fail for several reasons. The witness is the evidence for the one that `first_reason`
+A run can fail for several reasons. The witness is the evidence for the reason that `first_reason`
 selects.
 """
 

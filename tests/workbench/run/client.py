@@ -1,4 +1,4 @@
-"""Clients, and the outcome of an operation that fails (maelstrom.client)."""
+"""Clients, and the mapping from their errors to operation outcomes (maelstrom.client)."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from workbench.store.node_log import NodeLog
 
 INIT_TIMEOUT_SECONDS = 10.0
 MAX_START_DELAY_SECONDS = 0.04
-POLL_SECONDS = 0.1  # between checks for processes that have exited
+POLL_SECONDS = 0.1  # how often to check whether a node's process has exited
 
 
 class Cluster:
@@ -67,7 +67,8 @@ class Cluster:
     async def start(self) -> None:
         """Starts all nodes, and waits until they have replied to init.
 
-        As in Maelstrom, the first node starts last, so it may hear from a peer before its init.
+        As in Maelstrom, the first node starts last, so it may receive a peer's message before its
+        own init message.
         """
         first, *others = self.node_ids
 
@@ -127,7 +128,7 @@ class Cluster:
         node.set_clock_rate(rate)
 
     def pipes(self) -> dict[str, Pipes]:
-        """Returns the state of each node's pipes. Those of a simulated node are always empty."""
+        """Returns the state of each node's pipes. A simulated node reports empty pipes."""
         return {
             node_id: node.pipes() if isinstance(node, Process) else Pipes()
             for node_id, node in self.nodes.items()

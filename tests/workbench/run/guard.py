@@ -8,8 +8,8 @@ from pathlib import Path
 
 # The program of the guard process. Each line on its stdin is a process group id: the first
 # occurrence registers the group, and the second unregisters it. At EOF, it kills all registered
-# groups. EOF comes only once every process has closed the pipe, and a new child keeps the pipe open
-# until its exec, so the guard cannot exit before that child has registered.
+# groups. The guard cannot exit before a new child has registered: the child holds the pipe open
+# until it calls exec, which delays EOF.
 GUARD_SCRIPT = """
 import os, sys
 groups = set()
@@ -60,7 +60,7 @@ class Guard:
             self._pipe.write(b"%d\n" % group)
 
     def detach(self) -> None:
-        """Closes this process's copy of the pipe, so that the guard does not wait for it."""
+        """Closes this process's copy of the pipe, so that it does not keep the guard alive."""
         self._pipe.close()
 
     def close(self) -> None:
@@ -69,7 +69,7 @@ class Guard:
             self._process.communicate(timeout=10)
 
 
-guards: list[Guard] = []  # a stack; new nodes register with the top one
+guards: list[Guard] = []  # a stack of guards; new nodes register with the topmost guard
 
 
 def guard() -> Guard:

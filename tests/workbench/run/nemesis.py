@@ -1,7 +1,7 @@
 """The nemesis, which injects faults at random times, independently of each other.
 
-A fault is an async context manager: it breaks something, yields while the fault is active, and
-heals it. To add one, write such a function here and register it in FAULTS.
+A fault is an async context manager: it injects the fault, yields while the fault is active, and
+then heals it. To add a fault, write such a function here and register it in FAULTS.
 """
 
 import asyncio
@@ -40,9 +40,9 @@ class Nemesis:
     ) -> None:
         self.cluster, self.options, self._record_op = cluster, options, record_op
         self.random = seeded_rng(options.seed, "nemesis")
-        self.active: dict[str, str] = {}  # a label for each active fault, by name
+        self.active: dict[str, str] = {}  # maps the name of each active fault to its label
         self.corrupted: set[str] = set()  # nodes that `corrupt` has killed and will restart
-        # The runner keeps these two up to date.
+        # The runner updates `served_at` and `clients_done`.
         self.served_at: dict[str, float] = {}  # when each node's latest ok operation was invoked
         self.clients_done = asyncio.Event()
         self._in_progress: set[str] = set()  # faults that are starting, active or healing
@@ -99,10 +99,10 @@ class Nemesis:
         return False
 
     async def _quiesce(self, deadline: float) -> bool:
-        """Holds off all faults until every node has served a client. Returns False on timeout.
+        """Blocks new faults until every node has served a client. Returns False on timeout.
 
         No protocol survives the loss of a majority's state, so a corruption must wait until the
-        victims of the previous one have recovered.
+        previously corrupted nodes have recovered.
         """
         self._is_quiescing = True
         await _poll(lambda: not self._in_progress, deadline)
@@ -186,7 +186,10 @@ async def clock(nemesis: Nemesis) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def kill(nemesis: Nemesis) -> AsyncIterator[None]:
-    """Kills random nodes and later restarts them. One of the --kill-targets decides how many."""
+    """Kills random nodes and later restarts them.
+
+    The number of nodes is determined by a random choice from --kill-targets.
+    """
     cluster, rng = nemesis.cluster, nemesis.random
     target = rng.choice(nemesis.options.kill_targets)
     count = target_size(target, len(cluster.node_ids))
@@ -227,7 +230,7 @@ FAULTS: Mapping[str, Callable[[Nemesis], AbstractAsyncContextManager[None]]] = {
     "kill": kill,
     "corrupt": corrupt,
 }
-SIMULATION_FAULTS = ("clock",)  # these require --simulate
+SIMULATION_FAULTS = ("clock",)  # faults that require --simulate
 
 
 def target_size(target: str, count: int) -> int:
@@ -240,13 +243,14 @@ def target_size(target: str, count: int) -> int:
 
 
 def damage(folder: Path, kind: str, rng: random.Random) -> None:
-    """Flips a bit in one of a folder's files, truncates one, or deletes them all."""
+    """Corrupts a folder: flips a bit in one file, truncates one file, or deletes all files."""
     files = sorted(path for path in folder.rglob("*") if path.is_file())
     if kind == "delete":
         for path in files:
             path.unlink()
     elif nonempty := [path for path in files if path.stat().st_size]:
-        # Prefer top-level files: a subfolder may only hold damaged files that the node set aside.
+        # Prefer top-level files: a subfolder might contain nothing but files that the node has
+        # already quarantined as corrupt.
         path = rng.choice([path for path in nonempty if path.parent == folder] or nonempty)
         data = bytearray(path.read_bytes())
         position = int(rng.random() * len(data))
@@ -261,7 +265,7 @@ def damage(folder: Path, kind: str, rng: random.Random) -> None:
 
 
 def grudge(kind: str, node_ids: Sequence[str], rng: random.Random) -> Grudge:
-    """Returns a random partition of this kind. The first four follow jepsen.nemesis.combined.
+    """Returns a random partition of a kind. The first four kinds follow jepsen.nemesis.combined.
 
     - `one` isolates a single node.
     - `majority` separates a majority from the rest.
@@ -298,7 +302,7 @@ def _ring(nodes: Sequence[str]) -> Grudge:
 
 
 def _stochastic_ring(nodes: Sequence[str], rng: random.Random) -> Grudge:
-    """Links the least connected nodes until each hears from a majority.
+    """Adds links between the least connected nodes until every node can reach a majority.
 
     Follows jepsen.nemesis/majorities-ring-stochastic.
     """

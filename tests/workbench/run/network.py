@@ -1,6 +1,6 @@
 """The network between nodes, services and clients. It follows Maelstrom's rules (maelstrom.net).
 
-Nodes and services are both *servers*.
+The term *server* covers both nodes and services.
 
 - Messages between servers have a random latency. Messages to or from a client have none, and are
   not affected by faults.
@@ -11,8 +11,8 @@ Nodes and services are both *servers*.
 - Services are not affected by faults. In particular, requests to them are never duplicated: a
   service would apply such a request twice, which could make a correct node fail.
 
-Two flags depart from these rules. --independent-delivery removes head-of-line blocking, which
-reorders more messages. --uneven scales the latency of each link by a fixed random factor.
+Two flags change these rules. --independent-delivery removes head-of-line blocking, which reorders
+more messages. --uneven scales the latency of each link by a fixed random factor.
 """
 
 import asyncio
@@ -54,7 +54,8 @@ class Inbox:
     """The messages on their way to one server."""
 
     receive: Receive | None = None  # None until the server first connects
-    queue: list[tuple[float, int, Message]] = field(default_factory=list)  # a heap by due time
+    # A min-heap ordered by delivery time.
+    queue: list[tuple[float, int, Message]] = field(default_factory=list)
     delivery: asyncio.Handle | None = None  # the scheduled `_drain` call; None while idle
 
 
@@ -65,7 +66,7 @@ class Network:
     lost: the name of a fault, or "down" if the receiver was dead.
 
     The nemesis injects faults by setting these attributes:
-        grudges: the links that are cut, by the name of the fault.
+        grudges: maps the name of each fault to the links that it cuts.
         probabilities: the per-message probabilities of "loss" and "duplicate".
     """
 
@@ -78,7 +79,8 @@ class Network:
         self.servers: dict[str, Inbox] = {}
         self._options, self._on_event = options, on_event
         self._ids, self._tie_breakers = count(), count()
-        # For each link, the millisecond and the sequence number of the latest `_random` call.
+        # Maps each link to the time (ms) of its latest `_random` call, and that call's sequence
+        # number within the millisecond.
         self._last_random: dict[str, tuple[int, int]] = {}
 
     def add_client(self, receive: Receive) -> str:
@@ -100,7 +102,7 @@ class Network:
         self.servers[server] = Inbox()
 
     def connect(self, server: str, receive: Receive) -> None:
-        """Starts delivering a server's messages. Reconnecting discards the queued ones."""
+        """Starts delivering a server's messages. Reconnecting discards any queued messages."""
         inbox = self.servers[server]
         if inbox.receive:
             if inbox.delivery:
@@ -173,7 +175,7 @@ class Network:
             inbox.delivery = loop.call_soon(self._drain, inbox)
 
     def _drain(self, inbox: Inbox, message: Message | None = None) -> None:
-        """Delivers `message`, if given, and then queued messages until one is not yet due."""
+        """Delivers `message`, if given, and then all queued messages that are due."""
         assert inbox.receive
         if message:
             self._deliver(message, inbox.receive)

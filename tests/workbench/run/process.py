@@ -47,7 +47,8 @@ class LineReader:
     ) -> None:
         self._pipe, self.on_line, self._on_end = pipe, on_line, on_end
         self.partial_line = bytearray()
-        # Lines waiting for `on_line`. If it raises, they stay here so that `close` can handle them.
+        # Lines waiting for `on_line`. If `on_line` raises, the remaining lines stay here so that
+        # `close` can handle them.
         self._lines = deque[bytes]()
         asyncio.get_running_loop().add_reader(pipe, self._read)
 
@@ -85,7 +86,7 @@ class PipeWriter:
     def __init__(self, pipe: IO[bytes]) -> None:
         os.set_blocking(pipe.fileno(), False)
         self._pipe, self._loop = pipe, asyncio.get_running_loop()
-        self._buffer = bytearray()  # not yet written to the pipe
+        self._buffer = bytearray()  # data that has not been written to the pipe yet
         self._bytes_sent = self._bytes_read = 0
         self._last_read_at = now()
         self._unread_since: float | None = None
@@ -197,7 +198,7 @@ class Process:
         return Pipes.of(self._stdin.stalled_since(), partial_line, self._has_closed_stdout)
 
     def poll(self) -> None:
-        """Notes whether the node is reading its stdin. Raises Aborted if the node has exited."""
+        """Checks whether the node is reading its stdin. Raises Aborted if the node has exited."""
         if self._process:
             self._stdin.sample_progress()
             if (status := self._process.poll()) is not None:
@@ -205,7 +206,7 @@ class Process:
                 raise exit_failure(self.node_id, status, self.log.final_output(), self._argv[0])
 
     async def kill(self) -> None:
-        """Kills the process and its children. Messages that it has already written are sent."""
+        """Kills the process and its children. Messages already written to stdout are still sent."""
         self.poll()
         self._terminate()
         self.log.mark("killed")
@@ -246,7 +247,10 @@ class Process:
         self._on_stderr(line.decode(errors="replace").rstrip("\r"))
 
     def _log_stdout(self, line: bytes) -> None:
-        """Logs leftover output other than messages, which may explain why the run stopped."""
+        """Logs a leftover stdout line, unless it is a message.
+
+        Such output may explain why the run stopped.
+        """
         if not line.startswith(b"{"):
             self.log.write([line])
 

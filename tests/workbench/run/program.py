@@ -26,14 +26,15 @@ from workbench.run.virtual_node import Lock, running_loop, sleep
 
 Patch = tuple[Any, str, Any]  # an object, the name of an attribute, and the replacement value
 
-OVERRIDES_GLOBAL = "__constants__"  # the global through which --constants reaches the program
+# The name of the global variable that passes the --constants values to the program.
+OVERRIDES_GLOBAL = "__constants__"
 # The originals of functions that a simulation patches.
 REAL_SEED, REAL_GLOBAL_SEED = random.Random.seed, random.seed
 REAL_START_THREAD = threading.Thread.start
 
 
 class Patches:
-    """A reusable context manager that replaces attributes within its block.
+    """A reusable context manager that patches attributes for the duration of a `with` block.
 
     If code inside the block assigns to a patched attribute, that value is restored the next time
     the context is entered.
@@ -58,15 +59,16 @@ class Patches:
 class Program:
     """One instance of a node's program, isolated from other instances in this process.
 
-    Run its code inside `with program:`. There it sees `node_class` as node.Node, the `patches`,
-    and its own sys.argv and sys.path. It also has private copies of the modules that it imports
-    from its own directory.
+    Run its code inside `with program:`. Inside that block, node.Node is replaced by `node_class`,
+    the `patches` are applied, and the program has its own sys.argv and sys.path. The program also
+    has private copies of the modules that it imports from its own directory.
     """
 
     def __init__(self, argv: list[str], node_class: type[node.Node], *patches: Patch) -> None:
         self._path, self._folder = argv[0], os.path.dirname(argv[0])
         self._modules: dict[str, ModuleType] = {}
-        self._shared_module_count = 0  # the size of sys.modules on entering the block
+        # Len(sys.modules) at the start of the current `with program:` block.
+        self._shared_module_count = 0
         self._patches = Patches(
             (node, "Node", node_class),
             (sys, "argv", list(argv)),
@@ -104,10 +106,11 @@ class Program:
 
 @lru_cache(maxsize=4)  # a search loads the same program thousands of times
 def _compile(source: bytes, path: str) -> tuple[CodeType, frozenset[str]]:
-    """Compiles a program so that its constants can be overridden. Also returns their names.
+    """Compiles a program with overridable constants. Returns the code and the constants' names.
 
     After each top-level assignment, this inserts a statement that applies the name's override, if
-    there is one. Constants that are computed from an overridden one therefore use the new value.
+    there is one. Constants that are computed from an overridden constant therefore use the new
+    value.
     """
     program = ast.parse(source, path)
     names: list[str] = []
@@ -173,7 +176,7 @@ def _global_seed(a: Any = None, version: int = 2) -> None:
 
 
 def _time_patch(name: str, fake: Callable[..., Any]) -> Patch:
-    """Patches a function in `time`. Threads outside the simulation still get the real one."""
+    """Patches a function in `time`. Threads outside the simulation still call the original."""
     real = getattr(time, name)
     return time, name, lambda *args: (fake if running_loop() else real)(*args)
 
@@ -183,8 +186,8 @@ THREAD_PATCHES: tuple[Patch, ...] = (
     (threading, "RLock", partial(Lock, threading.RLock)),
     (threading.Thread, "start", _start_thread),
 )
-# These apply to a whole simulated run. All nodes see the same `time`, as they would on one machine.
-# Only node.now() is subject to clock skew.
+# These patches stay in effect for the whole simulated run. All nodes see the same `time`, as they
+# would on one machine. Only node.now() is subject to clock skew.
 SIMULATION_PATCHES: tuple[Patch, ...] = (
     *THREAD_PATCHES,
     _time_patch("sleep", sleep),

@@ -47,7 +47,7 @@ MAX_LAG_SECONDS = 0.1  # operations that are further behind schedule are skipped
 def run_test(
     record: Record, observer: Observer | None = None, background: Background | None = None
 ) -> Verdict:
-    """Runs the test that a new record's options describe, fills in the record, and checks it.
+    """Runs the test described by `record.options`, fills in `record`, and checks the history.
 
     `background()` starts with the first operation, and is cancelled when the test ends.
     """
@@ -90,7 +90,8 @@ def check_run(record: Record) -> Verdict:
     """Runs the checkers on a finished run, and stores their results and findings in `record`.
 
     With --strict, a violated Raft invariant or a checker's warning is recorded as a violation,
-    which makes the run invalid. Ctrl-C stops the workload's checker, whose verdict is then unknown.
+    which makes the run invalid. Ctrl-C stops the workload's checker, in which case the verdict is
+    unknown.
     """
     options, metadata = record.options, record.metadata
     if options.strict and not metadata.violation:
@@ -147,14 +148,15 @@ class Runner:
         self._nemesis = Nemesis(self._cluster, options, record_fault)
 
         self._workers = [Worker(n, n) for n in range(options.concurrency)]
-        self._clients: dict[int, NetworkClient] = {}  # by thread
-        self._close_reasons: dict[int, str] = {}  # why a thread needs a new client
+        self._clients: dict[int, NetworkClient] = {}  # keyed by thread number
+        # For each thread that needs a new client, the reason for closing the old client.
+        self._close_reasons: dict[int, str] = {}
         self._busy: set[int] = set()  # threads with an operation in flight
         self._op_completed = asyncio.Event()
         self._start_time = 0.0  # when setup finished
 
     async def run(self) -> None:
-        """Runs the test, and stops the nodes however it ends."""
+        """Runs the test. Always stops the nodes afterwards, even after an error or a signal."""
         loop = asyncio.get_running_loop()
         for number in clock.STOP_SIGNALS:
             loop.add_signal_handler(number, self._tasks.fail, Interrupted(number.name))
@@ -202,8 +204,9 @@ class Runner:
         if steps:
             await self._run_schedule([step for step in steps if step.time >= options.time_limit])
         elif faults and options.rate:
-            # After healing, give every worker one more operation. Otherwise, as in Maelstrom, a
-            # node that lost data in the last kill could pass because no client contacts it again.
+            # After healing, give every worker one more operation. Without this step, a node that
+            # lost data in the last kill could pass the test, as it can in Maelstrom, because no
+            # client would contact it again.
             self._start_operations(len(self._workers))
             await self._wait_until_idle()
 
@@ -222,8 +225,8 @@ class Runner:
         Each operation starts at a random time within its own slot of 1/rate seconds, so a late
         operation does not delay the following ones.
 
-        Races only show up when requests overlap, which Maelstrom leaves to chance. Here, about a
-        third of the operations start in bursts, with up to one operation per client.
+        Races only show up when requests overlap. Maelstrom leaves overlap to chance, but here about
+        a third of the operations start in bursts, with up to one operation per client.
         """
         rng, rate = seeded_rng(self._options.seed, "schedule"), self._options.rate
         groups = len(self._workers) // self._workload.threads_per_node
@@ -255,7 +258,7 @@ class Runner:
                 self._tasks.start(self._perform_step(operation))
 
     async def _run_schedule(self, steps: Sequence[ScheduledOp]) -> None:
-        """Performs the operations given by --operations. Each worker runs its share in order."""
+        """Performs the operations given by --operations, in order for each worker."""
 
         async def run_worker(worker: Worker) -> None:
             for step in steps:
@@ -295,7 +298,7 @@ class Runner:
     async def _perform(
         self, worker: Worker, f: str, value: Any = None, extras: Extras | None = None
     ) -> Op:
-        """Performs an operation, records its invocation and completion, and returns the latter."""
+        """Performs an operation and records both of its events. Returns the completion event."""
         workload, process, client = self._workload, worker.process, self._client_of(worker)
         invocation = self._record_event(process, "invoke", f, value, extras=extras)
         try:
@@ -349,8 +352,8 @@ class Runner:
         client = self._clients[thread] if isinstance(thread, int) else None
         self._record.metadata.clients.append(client.client_id if client else "")
         self._record.metadata.requests.append(client.request_id if client else -1)
-        # Append the event after its client id, so that a concurrent reader never sees an event
-        # without one.
+        # Append the event last, so that a concurrent reader never sees an event whose client id has
+        # not been recorded yet.
         self._record.history.append(op)
         self._observer.on_op(thread, op)
         return op
@@ -360,8 +363,12 @@ class Runner:
         self._observer.on_message(event, message)
 
     def _on_timeout(self, client: NetworkClient) -> None:
-        """Records the state of the nodes' pipes, from which `explain` diagnoses the timeout."""
-        # If the node is restarting, the kill already explains the timeout, so it is not recorded.
+        """Records a request timeout together with the current state of every node's pipes.
+
+        The `explain` package uses this information to diagnose the timeout.
+        """
+        # Do not record the timeout if the node is restarting after a kill. Such timeouts are
+        # expected and need no diagnosis.
         is_lost = client.node_id in self._cluster.starting and client.request["type"] != "init"
         timeouts = self._record.metadata.unanswered
         if not is_lost and len(timeouts) < MAX_RECORDED_TIMEOUTS:

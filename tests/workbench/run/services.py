@@ -35,7 +35,7 @@ def _evaluate(
 ) -> tuple[Body, Entries]:
     """Returns the reply to a request and the entries that it changes, without applying them.
 
-    `format_expected` formats the `from` value of a failed cas for the text of the error.
+    `format_expected` formats the `from` value of a failed cas in the error message.
     """
     key, type = identity(body.get("key")), body["type"]
     if type == "write":
@@ -76,24 +76,25 @@ class SeqKV:
     """A store that may serve requests from an old state.
 
     Each change creates a new, numbered state, and the store remembers the latest state that each
-    sender has seen. A request is evaluated on a random state between that one and the newest. If
-    the request would not modify the chosen state, its result is returned as is: a cas may fail on a
-    stale value, and a write has no effect if the old state already holds its value. Otherwise the
-    request is evaluated again, on the newest state.
+    sender has seen. A request is evaluated on a random state between the sender's last seen state
+    and the newest state. If the request would not modify the chosen state, its result is returned
+    as is: a cas may fail on a stale value, and a write has no effect if the old state already holds
+    its value. Otherwise the request is evaluated again, on the newest state.
 
     Maelstrom keeps only 32 states, and indexes them modulo 32. So the store is not quite
     sequentially consistent: a sender that is more than 32 states behind may see a new value and
     then an older one.
 
     With `reads_oldest`, a read sees the oldest state that its sender is allowed to see. The runner
-    sets it for the final reads, so that a node that trusts stale values fails reliably.
+    sets this flag for the final reads, so that a node that trusts stale values fails reliably.
     """
 
     def __init__(self, rng: random.Random) -> None:
         self._rng, self.reads_oldest = rng, False
         self._states = deque[Entries]([{}], maxlen=SEQ_KV_STATES)  # oldest first
         self._newest = 0  # the number of the newest state
-        self._seen: dict[str, int] = {}  # the number of the latest state seen, by sender
+        # Maps each sender to the number of the latest state that it has seen.
+        self._seen: dict[str, int] = {}
 
     def handle(self, src: str, body: Body) -> Body:
         number = self._seen.get(src, 0)
@@ -112,7 +113,7 @@ class SeqKV:
 
 
 class LwwKV:
-    """A store with two replicas. Each request goes to a random one.
+    """A store with two replicas. Each request goes to a random replica.
 
     Maelstrom's lww-kv is meant to be eventually consistent, but it discards the result whenever it
     merges replicas. This class reproduces that behavior: the replicas never converge, so half of

@@ -1,7 +1,8 @@
 """Simulated nodes, which run inside this process in virtual time. A seed determines the whole run.
 
-Each node is a separate instance of the user's unmodified program; `program` lists what it may use.
-Nodes share no objects, because their messages are serialized as JSON.
+Each node is a separate instance of the user's unmodified program; the `program` module lists the
+APIs that the program may use. Nodes share no objects, because their messages are serialized as
+JSON.
 """
 
 from __future__ import annotations
@@ -30,14 +31,15 @@ from workbench.run.program import Program, is_debugged, require_node_py
 from workbench.run.virtual_node import NEVER, Exited, Killed, VirtualNode
 from workbench.store.node_log import NodeLog
 
-MAX_CLOCK_OFFSET_SECONDS = 1000.0  # between the clocks of any two nodes at startup
-# A kill takes effect after a random number of the node's steps (SQL statements, lines of output and
-# ends of turns) or after a random delay, whichever comes first. These are the upper bounds.
+MAX_CLOCK_OFFSET_SECONDS = 1000.0  # the maximum difference between two nodes' clocks at startup
+# A kill takes effect after a random number of steps (see `SimulatedNode`) or after a random delay,
+# whichever comes first. These constants limit the number of steps and the delay.
 MAX_KILL_DELAY_STEPS = 16
 MAX_KILL_DELAY_SECONDS = 0.2
-MAX_EVENTS_PER_SECOND = 20_000  # messages and timers per node; more indicate a livelock
-# The real time that one call into a node's program may take. It is longer than MAX_HANDLER_SECONDS,
-# so that a stuck blocking handler is reported with that limit's more specific error.
+# A node that handles more messages and timers than this per second is considered livelocked.
+MAX_EVENTS_PER_SECOND = 20_000
+# The real time that one call into a node's program may take. This must exceed MAX_HANDLER_SECONDS,
+# so that a stuck blocking handler hits that limit first and gets a more specific error.
 MAX_TURN_SECONDS = 5.0
 # The originals of functions that are patched while a node runs.
 REAL_CONNECT, REAL_BREAKPOINT_HOOK = sqlite3.connect, sys.breakpointhook
@@ -48,7 +50,8 @@ class NodeClock:
 
     def __init__(self, reading: float) -> None:
         self._rate, self._now = 1.0, asyncio.get_running_loop().time
-        self._base_time, self._base_reading = now(), reading  # as of the last change of rate
+        # The virtual time and the clock's reading when the rate last changed.
+        self._base_time, self._base_reading = now(), reading
 
     def read(self) -> float:
         return self._base_reading + (self._now() - self._base_time) * self._rate
@@ -68,14 +71,14 @@ class NodeClock:
 
 
 class SimulatedNode:
-    """The simulated counterpart of `Process`. It owns a node's clock and disk, and runs its turns.
+    """The simulated counterpart of `Process`. It owns a node's clock and disk, and runs its code.
 
     A *turn* is one call into the node to handle messages or run timers. Messages that arrive at the
     same time, or during a pause, are handled in a single turn.
 
     A kill can interrupt a turn. Each SQL statement, each line of output and the end of each turn
-    counts as a *step*, and the node dies just before a random one of its next steps. Only committed
-    transactions survive.
+    counts as a *step*, and a killed node dies after a random number of further steps. Only
+    committed transactions survive.
 
     `on_stdout(line)` and `on_stderr(text)` are called for each line of output.
     """
@@ -102,7 +105,8 @@ class SimulatedNode:
         self._is_paused = False
         self._steps_left = NEVER  # how many more steps the node survives, if it is being killed
         self._died = asyncio.Event()
-        self._second = self._events = 0  # the current second of virtual time, and its event count
+        # The current second of virtual time, and the number of events during that second.
+        self._second = self._events = 0
         self._timer: asyncio.Handle | None = None  # the scheduled `_run_timers` call
         self._timer_due = NEVER  # when that call is due, on the node's clock
 
@@ -183,7 +187,7 @@ class SimulatedNode:
         self._node = None
 
     def pause(self) -> None:
-        """Suspends the node's turns. Its clock keeps running."""
+        """Stops the node from handling messages and timers. The node's clock keeps running."""
         self._is_paused = True
 
     def resume(self) -> None:
@@ -229,7 +233,8 @@ class SimulatedNode:
         self._timer_due = NEVER
         if not self._node or self._is_paused:
             return
-        # No timer may be due yet if `resume` made this call, or because of a rounding error.
+        # It is possible that no timer is due yet, either because `resume` made this call or because
+        # of a rounding error.
         if self._node.due > self._clock.read():
             self._schedule_timer()
         else:
@@ -237,7 +242,7 @@ class SimulatedNode:
             self._take_turn(self._node.run)
 
     def _count_event(self, case: str) -> None:
-        """Counts a message or a timer, and aborts the run above MAX_EVENTS_PER_SECOND.
+        """Counts a message or a timer, and aborts the run if MAX_EVENTS_PER_SECOND is exceeded.
 
         `case` is "message-flood" or "timer-flood", and selects the wording of the diagnostic.
         """
@@ -297,7 +302,10 @@ class SimulatedNode:
         return database
 
     def _print(self, line: str) -> None:
-        """Sends a printed line to stdout before main(), and to stderr after, as node.py does."""
+        """Handles a line that the program printed.
+
+        As in node.py, the line goes to stdout before main() is called, and to stderr afterwards.
+        """
         if self._node and self._node.has_called_main:
             self._log_stderr(line)
         else:
@@ -333,8 +341,8 @@ class LineWriter(io.TextIOBase):
 class Database(sqlite3.Connection):
     """A connection that calls `step()` before each statement, so that a kill can interrupt it.
 
-    It disables fsync for speed. That does not change what survives a kill, which loses the
-    process's memory but not the operating system's page cache.
+    It disables fsync for speed. This does not affect which data survives a kill, because killing a
+    process leaves the operating system's page cache intact.
     """
 
     step: Callable[[], None]

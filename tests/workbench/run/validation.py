@@ -26,10 +26,10 @@ class Validator:
     """
 
     def __init__(self, network: Network, record: Record) -> None:
-        # Nodes that have been paused. A late reply from one of them is not a violation.
+        # Nodes that have been paused. Late replies from these nodes are not violations.
         self.ever_paused: set[str] = set()
         self._network, self._record = network, record
-        self._first_replies: dict[tuple[str, int], Message] = {}  # by client and msg_id
+        self._first_replies: dict[tuple[str, int], Message] = {}  # keyed by (client, msg_id)
 
     def parse(self, node_id: str, line: bytes) -> Message | None:
         """Returns the message on a line of a node's stdout, or None if it should be dropped.
@@ -63,7 +63,7 @@ class Validator:
         return message
 
     def _check_reply(self, node_id: str, message: Message) -> None:
-        """Detects the bugs in a message to a client that the client itself would ignore."""
+        """Checks a node's reply for bugs that the receiving client would silently ignore."""
         client, body = message["dest"], message["body"]
         if "type" not in body and "in_reply_to" not in body:
             self._report_missing_type(node_id, client, body)
@@ -82,7 +82,10 @@ class Validator:
                 self._report("duplicate-reply", node_id, "note", **details)
 
     def _report_missing_type(self, node_id: str, client: str, body: Body) -> None:
-        """During setup, aborts the run instead of waiting for the request to time out."""
+        """Reports a reply that has no "type".
+
+        During setup, this aborts the run instead of waiting for the request to time out.
+        """
         journal = self._record.journal
         request = next(
             (each.content for each in reversed(journal.values()) if each.src == client), None
@@ -122,8 +125,9 @@ class Validator:
         # The number of brackets is a cheap upper bound on the depth.
         if line.count(b"[") + line.count(b"{") > MAX_DEPTH and _depth(message) > MAX_DEPTH:
             return {"case": "too-deep", "limit": MAX_DEPTH}
-        # Only a reply to an unknown recipient is malformed. A request to an unknown node gets its
-        # own diagnostic in `parse`, because the program may just expect a larger cluster.
+        # A message to an unknown recipient counts as malformed only if it is a reply. A request to
+        # an unknown node gets its own diagnostic in `parse`, because the program may just expect a
+        # larger cluster.
         dest = message["dest"]
         is_known = self._is_connected(dest) or dest in self._network.closed_clients
         if not is_known and "in_reply_to" in message["body"]:
@@ -131,7 +135,11 @@ class Validator:
         return None
 
     def _report_late_reply(self, node_id: str, message: Message, line: bytes) -> None:
-        """Reports a message to a client that has disconnected."""
+        """Handles a message whose destination is a disconnected client.
+
+        Records a finding for a duplicate init_ok, or for a late reply from a node that was paused.
+        Raises ProtocolViolation in all other cases.
+        """
         client = message["dest"]
         reason = self._network.closed_clients[client]
         if reason == "init" and message["body"].get("type") == "init_ok":
@@ -206,7 +214,8 @@ def _parse_json(node_id: str, line: bytes) -> tuple[Any, str]:
     problem: dict[str, Any]
     try:
         text = line.decode().lstrip()
-        # Require a bracket, or a log line that starts with a number would parse as JSON.
+        # Require an opening bracket. Otherwise a log line that starts with a number would parse as
+        # JSON.
         if text.startswith(("{", "[")):
             value, end = _DECODER.raw_decode(text)
             return value, text[end:].strip()

@@ -33,7 +33,7 @@ class Killed(BaseException):
 
 
 class Exited(BaseException):
-    """The node exited of its own accord, as it does after a fatal error."""
+    """Raised when the node exits by itself, for example after a fatal error."""
 
 
 class VirtualNode(Node):
@@ -71,7 +71,7 @@ class VirtualNode(Node):
         self._turn(self._run_due_timers)
 
     def take_turn(self, action: Callable[..., object], *args: Any) -> None:
-        """Calls `action(*args)` as if it were a timer, so that the messages it sends go out."""
+        """Calls `action(*args)` like a timer callback, and then flushes outgoing messages."""
         self._turn(action, *args)
 
     @property
@@ -110,7 +110,7 @@ class VirtualNode(Node):
         HandlerThread(self, action)
 
     def _exit(self, error: BaseException) -> NoReturn:
-        # These exceptions control the simulation and are not errors in the node, so pass them on.
+        # These exceptions control the simulation and are not errors in the node, so re-raise them.
         if isinstance(error, (KeyboardInterrupt, Stop, Exited, Killed)):
             raise error
         self.log("".join(traceback.format_exception(error)))
@@ -136,7 +136,8 @@ class HandlerThread:
         self._replies: list[Message] = []
         # The main thread puts False here to resume the handler, or True to kill it.
         self._resumes = SimpleQueue[bool]()
-        # The handler's thread puts None here when it yields or returns, or the exception it raised.
+        # The handler's thread puts None here when it yields or returns. If the handler raises, the
+        # thread puts the exception here instead.
         self._yields = SimpleQueue[BaseException | None]()
         # Use the low-level API, because a simulation patches threading.Thread.start to raise.
         _thread.start_new_thread(self._run, (action,))
@@ -166,9 +167,9 @@ class HandlerThread:
     def _wait_for_yield(self) -> BaseException | None:
         """Waits until the handler yields or returns, and returns its exception, if any.
 
-        Raises Overdue after MAX_HANDLER_SECONDS, even if the watchdog is not running. It counts
-        short waits instead of reading a clock, so that time spent suspended by Ctrl-Z does not
-        count.
+        Raises Overdue after MAX_HANDLER_SECONDS, even if the watchdog is not running. The timeout
+        is measured by counting short waits instead of reading a clock, which excludes any time that
+        the process spends suspended by Ctrl-Z.
         """
         waits = 0
         while waits * ALARM_SECONDS < MAX_HANDLER_SECONDS:
@@ -225,7 +226,8 @@ class Lock:
     def __init__(self, create_lock: Callable[[], Any] = threading.Lock) -> None:
         self._lock = create_lock()
         self._waiters = deque[HandlerThread]()
-        self._holder: HandlerThread | None = None  # the last holder, if it was a blocking handler
+        # The blocking handler that last acquired the lock; None for any other holder.
+        self._holder: HandlerThread | None = None
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._lock, name)

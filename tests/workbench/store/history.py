@@ -29,7 +29,7 @@ from workbench.model.history import (
 
 # The entries of an event that have their own field in Op.
 OP_FIELDS = {*map(Keyword, ("process", "type", "f", "value", "time", "index", "error"))}
-# Operations on registers and sets, whose key a history may give in a separate :key entry.
+# Operations on registers and sets. A history may give their key in a separate :key entry.
 KEYED_OPERATIONS = ("read", "write", "cas", "add", "broadcast")
 # Field names from other tools' history formats. The time fields indicate that one entry holds a
 # whole operation, and the value fields are other names for :value. Ignoring such fields could
@@ -61,8 +61,8 @@ LOG_LINE = re.compile(
     re.VERBOSE,
 )
 UNDATED_LOG_LINE = re.compile(r"^\s*[A-Z]+\s+jepsen\.util\s+-\s+\d+\s+:", re.MULTILINE)
-# A file with more lines per event is not read as a log, unless it is named *.log. It is more likely
-# a document that quotes a few events.
+# A file with more than this many lines per event is not parsed as a log, unless it is named *.log.
+# Such a file is more likely a document that quotes a few events.
 MAX_LOG_LINES_PER_EVENT = 20
 
 
@@ -191,7 +191,7 @@ def _from_edn(text: str, allow_truncated: bool) -> list[Op]:
 
 
 def _normalise(ops: list[Op]) -> list[Op]:
-    """Gives named clients a number, and converts times to ns if they are fractional seconds."""
+    """Assigns process numbers to named clients, and converts fractional seconds to ns."""
     unused_numbers = count(1 + max((int(op.process) for op in client_events(ops)), default=-1))
     numbers = defaultdict[int | str, int](lambda: next(unused_numbers))
     unit = SECOND if any(isinstance(op.time, float) for op in ops) else 1

@@ -107,7 +107,7 @@ def wants_report() -> bool:
 
 
 def write(path: Path, text: str) -> None:
-    """Writes a file, creating its parent folders. Any OSError includes the file's name."""
+    """Writes a file, creating its parent folders. On failure, raises OSError with the filename."""
     path.parent.mkdir(parents=True, exist_ok=True)
     try:
         path.write_text(text, encoding="utf-8", errors="replace")
@@ -225,7 +225,7 @@ def _parse_journal_line(line: str) -> Envelope:
     return Envelope(**fields, body=body if is_whole else json.loads(body), is_whole=is_whole)
 
 
-# Recovering the command line of a run, whether the workbench or the real Maelstrom ran it
+# Reading the command line of a recorded run (from the workbench or the real Maelstrom)
 
 
 def recorded_command(folder: Path) -> str:

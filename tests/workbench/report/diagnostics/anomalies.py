@@ -12,12 +12,12 @@ from workbench.report.diagnostics.template import Fields, Template, case, joined
 MAX_CYCLE_LINES = 40  # the middle of a longer cycle is omitted
 KNOSSOS_HINT = (
     "<{needs_error_20}Maelstrom ignores error 20 (key-does-not-exist) and misses this anomaly. "
-    "Use --lenient to get its verdict.>"
+    "Pass --lenient to get the same verdict as Maelstrom.>"
     "<{knossos_accepts}Maelstrom ignores errors 20 and 22 and reads of nil, so it misses this "
     "anomaly.>"
 )
 ORIGIN = "<written by {by[0].client} {by[0].at}>< and seen by {by[1].client} {by[1].at}>"
-TYPE_CHANGE_HINT = "<The integer {integer} was written, but it came back as a {read_as}.>"
+TYPE_CHANGE_HINT = "<The integer {integer} was written, but it was read back as a {read_as}.>"
 # For each kind of dependency edge, the text that explains why transaction {a} precedes {b}.
 EDGES = {
     "process": "{first.client} ran {a} first",
@@ -31,7 +31,7 @@ EDGES = {
 
 
 def _register(fields: Fields) -> dict[str, Any]:
-    """Describes what a register could have held: "held 2 (written by c1 at 0.100 s)"."""
+    """Describes a register's possible values, for example "2 (written by c1 at 0.100 s)"."""
     states = []
     for value, *indices in fields.details["states"]:
         by = [*map(fields.event, indices)]
@@ -52,7 +52,7 @@ def _transaction_lines(fields: Fields) -> list[str]:
 
 
 def edge_lines(fields: Fields) -> list[str]:
-    """Explains each edge of a dependency cycle. The last one leads back to T1."""
+    """Explains each edge of a dependency cycle. The last edge leads back to T1."""
     lines = []
     for number, (name, *access) in enumerate(fields.details["edges"]):
         after = (number + 1) % len(fields.ops)

@@ -12,7 +12,7 @@ from workbench.report.diagnostics.template import Fields, Template, case
 
 MAX_BODY_CHARS = 100
 MAX_ROUTE_LINES = 10
-MAX_OUTCOMES = 3  # the most kinds of failure that one diagnostic lists
+MAX_OUTCOMES = 3  # the maximum number of failure kinds that one diagnostic lists
 ERROR_NAMES = {str(code): name for code, (name, _) in ERRORS.items()}
 OUTCOMES = {
     "timeout": "timed out after {timeout:g} s",
@@ -79,8 +79,9 @@ TEMPLATES: dict[Code, Template] = {
         "No majority",
         "for {duration:seconds} of this {time_limit:g} s test, a partition ({kinds:and}) left no "
         "node able to exchange messages with a majority in both directions",
-        "Even a correct Raft cannot elect a leader or commit during that time. Increase "
-        "--time-limit, so that the test also has other periods.",
+        "Even a correct Raft implementation cannot elect a leader or commit during that time. "
+        "Increase --time-limit, so that the test also has periods in which a majority is "
+        "connected.",
     ),
     "low-availability": Template(
         "Only {ok_fraction:.1%} of operations succeeded, which is below --availability",
@@ -132,12 +133,10 @@ TEMPLATES: dict[Code, Template] = {
         quote="{route}",
         cases={
             "delivered": case(
-                "{client}'s {type} got no further than the last message below",
+                "{client}'s {type} stalled after the last message below",
                 "See node-logs/{node}.log.",
             ),
-            "undelivered": case(
-                "{client}'s {type} got no further than a message that did not reach {node}"
-            ),
+            "undelivered": case("{client}'s {type} stalled after a message failed to reach {node}"),
             "late": case("the reply to {client}'s {type} arrived too late"),
         },
         extra=_route,

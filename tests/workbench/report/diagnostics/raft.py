@@ -1,4 +1,4 @@
-"""Diagnostics for Raft's invariants. Sections and figures are those of the Raft paper."""
+"""Diagnostics for Raft's invariants. Section and figure numbers refer to the Raft paper."""
 
 from __future__ import annotations
 
@@ -92,8 +92,8 @@ TEMPLATES: dict[Code, Template] = {
                 "Reply before commit (Raft §5.4.2)",
                 "{node} reported success to {nodes[1]} for {entry:entry}, which was on a majority "
                 "but could still be overwritten by a later leader",
-                "Count replicas only for entries of the current term. Committing one of those also "
-                "commits all earlier entries (Figure 8).",
+                "Count replicas only for entries of the current term. Committing such an entry "
+                "also commits all earlier entries (Figure 8).",
             ),
         },
     ),

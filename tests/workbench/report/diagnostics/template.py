@@ -55,7 +55,7 @@ class Template(NamedTuple):
 
 
 def case(evidence: str, hint: str = "", quote: str = "") -> Template:
-    """Returns an entry for `Template.cases` that overrides everything except the problem."""
+    """Returns a variant for `Template.cases` that keeps the template's `problem` text."""
     return Template("", evidence, hint, quote)
 
 

@@ -29,8 +29,8 @@ from workbench.model.record import Record
 from workbench.report import roles
 from workbench.report.drawing import describe_operation, tag, tooltip
 
-# When an outcome has many operations, a chart draws an even sample of about this many, plus this
-# many of the slowest.
+# If many operations have the same outcome, a chart draws only about SAMPLE_SIZE evenly spaced
+# operations, plus the SAMPLE_SIZE slowest.
 SAMPLE_SIZE = 500
 MAX_ROLE_SPANS = 1_000
 MAX_PROCESS_ROWS = 60
@@ -67,7 +67,7 @@ class Timeline:
         self.is_zoomed = start is not None or end is not None
         self.start = 0 if start is None else int(start * SECOND)
         self.end = run_end if end is None else int(end * SECOND)
-        self.errors: dict[str, str] = {}  # by file name
+        self.errors: dict[str, str] = {}  # maps a file name to the error from reading that file
         try:
             self.operations = self._visible(operations(record.history, run_end))
         except ValueError as error:
@@ -98,8 +98,8 @@ def natural_order(name: str | Path) -> tuple[int, str]:
 def _faults(history: Iterable[Op], run_end: int) -> Iterator[Fault]:
     """Yields the faults in a history.
 
-    The nemesis records two events when a fault starts. The start time comes from the first, and the
-    value from the second, which has the details.
+    The nemesis records two events when a fault starts. The fault's start time is taken from the
+    first event. Its value is taken from the second event, which has the details.
     """
     active: dict[str, Fault] = {}
     for op in history:
@@ -279,7 +279,7 @@ def processes(timeline: Timeline) -> Chart:
 
 
 def _process_rows(ops: Iterable[Operation]) -> list[list[int | str]]:
-    """Packs processes into rows. A new process reuses the row of one that has finished."""
+    """Packs processes into rows. A new process reuses the row of a finished process."""
     lifetimes: dict[int | str, tuple[int, int]] = {}
     for op in ops:
         start, end = lifetimes.get(op.process, (op.start, op.end))
@@ -296,7 +296,8 @@ def _process_rows(ops: Iterable[Operation]) -> list[list[int | str]]:
 def _sample(all_ops: Sequence[Operation]) -> Iterator[Operation]:
     """Yields the operations to draw.
 
-    If an outcome has too many operations, this yields an even sample of them plus the slowest ones.
+    If too many operations have the same outcome, this yields an evenly spaced sample of them, plus
+    the slowest.
     """
     for name in OUTCOMES:
         ops = [op for op in all_ops if outcome(op) == name]

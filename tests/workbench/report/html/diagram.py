@@ -1,8 +1,8 @@
 """Draws a Lamport diagram like Maelstrom's messages.svg, with time running downwards.
 
-Each node has a lane, and all clients share one. Rows show the order of events, not the time between
-them, so that labels never overlap. A node's log lines appear in its lane. Horizontal positions are
-percentages, and vertical positions are pixels.
+Each node has a lane, and all clients share a single lane. Rows show the order of events, not the
+time between them, so that labels never overlap. A node's log lines appear in its lane. Horizontal
+positions are percentages, and vertical positions are pixels.
 """
 
 from __future__ import annotations
@@ -26,13 +26,14 @@ from workbench.store import node_log
 
 MAX_MESSAGES = 60
 MAX_LOG_LINES = 50
-LOG_RESOLUTION = 1000  # ns; simulated nodes' logs round their times to this
+LOG_RESOLUTION = 1000  # the precision of timestamps in a simulated node's log, in ns
 CLIENTS_LANE = "clients"
 HEADER_HEIGHT = 26
 ROW_HEIGHT = 20
 LABEL_OFFSET = 6  # raises a label so that its background does not hide the arrow
 MIN_LANE_WIDTH = 38
-LABEL_WIDTH = 40  # characters of a message's fields; more would cover the arrows
+# The maximum characters for a message's fields; longer labels would cover the arrows.
+LABEL_WIDTH = 40
 # The number of characters that fit into 1% of the diagram's width on a desktop screen.
 CHARS_PER_PERCENT = 1.7
 
@@ -64,10 +65,10 @@ class LogLine(NamedTuple):
 
 
 class RowItem(NamedTuple):
-    """A send, a receipt or a log line. These sort in the order in which they are drawn."""
+    """A send event, a receive event or a log line. Items sort in drawing order."""
 
     time: int  # ns
-    # A log line has no id, so it gets a value that sorts it between the right messages.
+    # A log line has no id, so it gets a value that sorts it between the neighboring messages.
     message_id: float
     kind: int  # SEND, RECEIVE or LOG
     line_number: int = 0
@@ -89,8 +90,8 @@ def failure_diagram(record: Record) -> str:
 def log_lines(record: Record, messages: Sequence[Envelope]) -> list[LogLine]:
     """Returns the first lines that the nodes logged while these messages were exchanged.
 
-    If `messages` includes the run's first message, earlier lines count too. If it includes the
-    run's last message, so do later lines.
+    If `messages` includes the run's first message, lines logged before that message are also
+    included. The same goes for lines logged after the run's last message.
     """
     if not messages:
         return []
@@ -152,7 +153,11 @@ def _lane(name: str) -> str:
 
 
 def _log_event(line: LogLine, number: int, messages: Sequence[Envelope]) -> RowItem:
-    """Orders a log line after what its node received, but before what it sent at the same time."""
+    """Returns the row item for a log line.
+
+    If timestamps are equal, the line sorts after the messages that its node received and before the
+    messages that its node sent.
+    """
     for message in messages:
         if message.src == line.node and abs(message.sent_at - line.time) <= LOG_RESOLUTION:
             return RowItem(message.sent_at, message.id - 0.5, LOG, number)
@@ -218,7 +223,7 @@ def _arrow(message: Envelope, x1: float, y1: int, x2: float, y2: int, is_marked:
 
 
 def _label(message: Envelope, x1: float, x2: float, y: int, is_marked: bool, note: str) -> str:
-    """Labels a message next to its sender, on the side of its receiver."""
+    """Draws a message's label next to the sender's lane, on the side facing the receiver."""
     client_names = [name for name in (message.src, message.dest) if _lane(name) == CLIENTS_LANE]
     type, _, fields = trace.format_message(message, MAX_EXCERPT_CHARS).partition(" ")
     name = " ".join([trace.MARK] * is_marked + client_names + [type])

@@ -2,7 +2,7 @@
 
 It shows the verdict and the findings, statistics, a timeline, a message diagram, each process's
 operations, and links to the run's files. Sections without data are omitted, so this also works for
-incomplete runs and for those of the real Maelstrom.
+incomplete runs and for runs recorded by the real Maelstrom.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ MAX_EXPANDED_FINDINGS = 3
 MAX_FINDING_CHARS = 4_000
 MAX_DIAGRAMS = 10  # applies separately to message diagrams and to the checker's drawings
 MAX_LINKS_PER_FOLDER = 30
-MAX_ZOOMED_MESSAGES = 300  # with --from or --to
+MAX_ZOOMED_MESSAGES = 300  # the message limit when --from or --to is given
 # With more messages than this, ranking them by relevance would take too long, so the report shows a
 # contiguous range instead.
 MAX_MESSAGES_TO_WEIGH = 100_000
@@ -119,7 +119,7 @@ def _counterexample(record: Record) -> Iterator[str]:
 def _findings(
     record: Record, findings: Sequence[Finding], timeline: charts.Timeline
 ) -> Iterator[str]:
-    """Yields the findings that bear on the verdict, followed by the remaining ones."""
+    """Yields the findings that affect the verdict, followed by all other findings."""
     is_invalid = record.valid is False
     major_severities = ("cause", "reason", "warning") if is_invalid else ("cause", "reason")
     major: list[str] = []
