@@ -167,8 +167,8 @@ FINDINGS = [
     example("unanswered-request", 0, 1, 2, case="delivered", client="c1", type="echo"),
     example("unanswered-request", 0, case="undelivered", client="c1", type="echo"),
     example("unanswered-request", 0, 5, case="late", client="c1", type="echo"),
-    example("duplicate-reply", client="c1", first=ECHO_OK, second=ECHO_OK),
-    example("contradictory-replies", client="c1", first=ECHO_OK, second=BODIES[6]),
+    example("duplicate-reply", client="c1", senders=["n0"], first=ECHO_OK, second=ECHO_OK),
+    example("contradictory-replies", client="c1", senders=["n0"], first=ECHO_OK, second=BODIES[6]),
     bad_reply("no-type", "init", '{"InitOk": {"in_reply_to": 1}}', expected=INIT_OK),
     example("raft-checked", checked=["election-safety", "log-matching"], until=10**9),
     example(

@@ -385,6 +385,16 @@ AMBIGUITIES: list[tuple[str, dict[str, Any], list[Message]]] = [
             vote("n2", "n0", 1),
         ],
     ),
+    (
+        "disjoint-groups",
+        {},
+        [
+            *FIRST_TERM,
+            campaign("n3", 1, dest="n4"),
+            vote("n4", "n3", 1),
+            append("n3", 1, dest="n4"),
+        ],
+    ),
     ("relayed", {"field": "leader_id"}, [*FIRST_TERM, changed(append("n0", 1), leader_id="n1")]),
     (
         "missing-field",

@@ -137,6 +137,30 @@ def test_a_truncated_body_is_not_parsed() -> None:
 
 
 LEGAL_EXCHANGES = {
+    "a follower reports a prefix in last_log_index": [
+        *FIRST_TERM[:-1],
+        ack("n2", "n1", 1, last_log_index=1),
+        campaign("n2", 2, (1, 1), "n0"),
+    ],
+    "Raft only elects a leader, which stores writes in a service": [
+        *FIRST_TERM,
+        CLIENT_WRITE,
+        ("n1", "lin-kv", WRITE),
+        reply("n1", "write_ok"),
+    ],
+    "a deposed leader answers a retried forward from its cache": [
+        *FIRST_TERM,
+        *SECOND_TERM,
+        ("n2", "n1", WRITE),
+        ("n1", "n2", {"type": "write_ok", "in_reply_to": 5}),
+        ("c8", "n0", CLIENT_READ[2]),
+        ("n0", "c8", READ_OK[2]),
+    ],
+    "each batch of entries repeats the previous entry": [
+        *FIRST_TERM[:2],
+        append("n1", 1, (0, 1), (0,)),
+        append("n1", 1, (1, 2), (1,)),
+    ],
     "a vote is granted again to the same candidate": [
         campaign("n1", 1),
         vote("n2", "n1", 1),
@@ -371,6 +395,12 @@ def test_correct_raft_has_no_false_positives(name: str) -> None:
     assert not warnings(check(recorded(*LEGAL_EXCHANGES[name])))
 
 
+def test_a_leader_may_wait_for_a_delayed_acknowledgement() -> None:
+    run = recorded(*FIRST_TERM, *APPENDS_TO_N0, campaign("n2", 2, (1, 2), "n1"))
+    run.messages[3].received_at[0] += 100 * STEP
+    assert not warnings(check(run))
+
+
 SNAPSHOT: list[Message] = [
     ("n0", "n1", {"type": "install_snapshot"}),
     ("n1", "n0", {"type": "install_snapshot_res"}),
@@ -379,7 +409,12 @@ SNAPSHOT: list[Message] = [
 
 @pytest.mark.parametrize(
     ("meanwhile", "is_noted"),
-    [([CLIENT_READ] * 12, True), ([CLIENT_READ] * 3, False), (SNAPSHOT * 12, False)],
+    [
+        ([CLIENT_READ] * 12, True),
+        ([CLIENT_READ] * 3, False),
+        (SNAPSHOT * 12, False),
+        (SNAPSHOT[:1] * 12, False),
+    ],
 )
 def test_long_wait_for_an_election_is_noted(
     meanwhile: list[Message], is_noted: bool, monkeypatch: pytest.MonkeyPatch

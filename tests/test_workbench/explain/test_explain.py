@@ -110,6 +110,13 @@ def test_a_partition_without_a_majority_explains_why_nothing_succeeded(
     assert ("no-majority" in codes(findings(run))) == is_reported
 
 
+def test_a_partition_is_not_blamed_if_operations_succeed_during_it(tmp_path: Path) -> None:
+    program = "node.on('write', lambda msg: node.reply(msg, {'type': 'write_ok'}))"
+    faults = "--nemesis partition --nemesis-interval 100 --partition-kinds majorities-ring"
+    run = simulate(tmp_path, program, f"-w lin-kv --node-count 3 --time-limit 9 {faults}")
+    assert "no-majority" not in codes(findings(run))
+
+
 def test_an_error_whose_reply_was_not_kept_is_not_called_malformed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from workbench.cli import check, report, serve, test
 from workbench.cli.flags import CRASH_STATUS
-from workbench.clock import Interrupted, interruptible
+from workbench.clock import interruptible
 
 COMMANDS = {"test": test.main, "check": check.main, "report": report.main, "serve": serve.main}
 INTERRUPTED_STATUS = 130  # the shell's convention for SIGINT
@@ -32,7 +32,7 @@ def main(argv: Sequence[str]) -> int:
                 return COMMANDS[command](args)
             finally:
                 _flush_stdout()
-    except (KeyboardInterrupt, Interrupted):
+    except KeyboardInterrupt:
         return INTERRUPTED_STATUS
     except OSError as error:
         problem = error.strerror or str(error)

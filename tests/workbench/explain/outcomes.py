@@ -117,22 +117,25 @@ def no_majority(record: Record) -> Iterator[Finding]:
 
     Applies only if the run has too few successful operations to be valid.
     """
-    if record.metadata.early_end or (record.validity("stats") and record.validity("availability")):
+    options, workload = record.options, workload_of(record.options)
+    needs_majority = workload.is_linearizable or workload.supports("txn")
+    is_unexcused = record.validity("stats") or options.availability is not None
+    if record.metadata.early_end or is_unexcused or not needs_majority:
         return
-    # Starting a partition logs two events: the first holds the partition's kind, and the second
-    # holds its grudge.
+    # A partition starts with two events, which hold its kind and its grudge, and stops with two.
     events = [op for op in record.history if op.f in ("start-partition", "stop-partition")]
-    spans = [
-        (stop.time - start.time, kind.value.name)
+    spans = {
+        range(start.time, stop.time): kind.value.name
         for kind, start, stop in zip(events[::4], events[1::4], events[2::4], strict=False)
-        if not _allows_majority(start.value[1], record.options.node_ids)
-    ]
-    duration = sum(length for length, _ in spans)
-    if duration > MIN_NO_MAJORITY_FRACTION * record.options.time_limit * SECOND:
-        details = {"duration": duration, "time_limit": record.options.time_limit}
-        yield Finding("no-majority", "cause", details=details).with_details(
-            kinds=sorted({kind for _, kind in spans})
-        )
+        if not _allows_majority(start.value[1], options.node_ids)
+    }
+    # If an operation succeeded during such a partition, the nodes do not depend on a majority.
+    successes = (op for op in record.operations.values() if op.type == "ok")
+    has_served = any(op.start in span and op.end in span for op in successes for span in spans)
+    duration, kinds = sum(map(len, spans)), sorted({*spans.values()})
+    if duration > MIN_NO_MAJORITY_FRACTION * options.time_limit * SECOND and not has_served:
+        details = {"duration": duration, "time_limit": options.time_limit, "kinds": kinds}
+        yield Finding("no-majority", "cause", details=details)
 
 
 def _allows_majority(grudge: Mapping[str, Container[str]], nodes: Sequence[str]) -> bool:
@@ -196,7 +199,7 @@ def _failure_details(record: Record, events: Sequence[Op]) -> dict[str, Any]:
         elif op.error == MALFORMED:
             outcome = "malformed", ""
         elif call and call.reply and (error := call.reply.content):
-            outcome = "error", show_json(error.get("code"))
+            outcome = "error", show_json(error["code"]) if "code" in error else ""
             texts.setdefault(outcome, show_json(error["text"]) if "text" in error else "")
         else:  # the journal no longer has the reply, but the history may name the error
             outcome = "error", ERROR_CODES.get(error_code(op.error), "")

@@ -105,7 +105,9 @@ def _route(record: Record, request: Envelope, end: int) -> list[Envelope]:
     Only one forwarded message is included per receiver: the first that arrived by `end`, or else
     the last that was sent.
     """
+    # A relay may replace the msg_id, but a type alone would match unrelated messages.
     fields = {name: value for name, value in request.content.items() if name != "msg_id"}
+    fields = fields if len(fields) > 1 else request.content
     reached_at = {request.dest: _arrival(request)}
     hops = dict[str, list[Envelope]]()  # by receiver
     for message in record.between_servers:

@@ -73,6 +73,7 @@ class Validator:
                 return
             details: dict[str, Any] = {
                 "client": client,
+                "senders": sorted({first["src"], node_id}),
                 "first": show_json(first["body"]),
                 "second": show_json(body),
             }

@@ -61,6 +61,7 @@ def failure_of(record: Record) -> Failure | None:
     if abort := record.metadata.abort:
         errors = ERROR_NAME.findall(abort.details.get("error") or abort.details.get("output", ""))
         return Failure(abort.code, errors) if abort.code in NODE_ABORTS else None
+    # It is normal that no transaction depends on another in a short run, or under faults.
     if record.validity("workload") is not False or record.anomalies == [EMPTY_GRAPH]:
         return None
     return Failure(INVALID, set(record.anomalies) - {EMPTY_GRAPH})

@@ -3,7 +3,7 @@
 As in Jepsen, each run gets a folder store/<workload>/<time>/, and `latest` links to the newest:
 
     history.edn, history.txt   the history (see `store.history`)
-    results.edn                the command, as a comment, and the checkers' results
+    results.edn                the checkers' results
     jepsen.log                 the command and the console output
     node-logs/<node>.log       each node's stderr (see `store.node_log`)
     messages.jsonl             the journal (see `model.journal`)

@@ -14,6 +14,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
+from itertools import combinations
 from typing import Any, get_args
 
 from workbench.checkers.raft.messages import (
@@ -110,7 +111,9 @@ def parse(record: Record) -> tuple[list[Message], list[Finding]]:
     if not {RequestVote, AppendEntries} <= {*map(type, messages)}:
         return [], []
     notes = [*_missing_fields(messages), *_ambiguous_messages(messages, record)]
-    return [*map(_complete, messages)], notes
+    messages = [*map(_complete, messages)]
+    _forget_overlapping_entries(messages)
+    return messages, notes
 
 
 # Step 1: normalize the fields
@@ -168,6 +171,18 @@ def _complete(message: Message) -> Message:
     entries = fields["entries"] if "prev_log_index" in given else []
     fields["entry_terms"] = [_entry_term(entry, message.term) for entry in entries]
     return message
+
+
+def _forget_overlapping_entries(messages: Sequence[Message]) -> None:
+    """Discards the entries' terms if each batch may start at prev_log_index instead of after it.
+
+    Some implementations resend the previous entry. One batch whose first term differs from
+    prev_log_term rules that out.
+    """
+    batches = [message.fields for message in messages if message.fields["entry_terms"]]
+    if all(batch["entry_terms"][0] == batch["prev_log_term"] for batch in batches):
+        for batch in batches:
+            batch["entry_terms"] = []
 
 
 def _entry_term(entry: Any, leader_term: int) -> int | None:
@@ -274,6 +289,12 @@ def _ambiguous_messages(messages: Sequence[Message], record: Record) -> Iterator
         if _values(appends, name) & _values(votes, name) or GROUP_FIELD.search(name):
             yield _note("groups", appends[0], EVERYTHING, field=name)
             return
+    contacts = defaultdict[str, set[str]](set)  # each sender of requests, and its receivers
+    for rpc in [*votes, *appends]:
+        contacts[rpc.src] |= {rpc.src, rpc.dest}
+    if any(a.isdisjoint(b) for a, b in combinations(contacts.values(), 2)):
+        yield _note("disjoint-groups", appends[0], EVERYTHING)
+        return
     replication = [append for append in appends if "heartbeat" not in append.fields["type"]]
     for group, checks in (replication, EVERYTHING), (votes, CAMPAIGNS):
         for message in group:

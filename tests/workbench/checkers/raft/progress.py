@@ -94,7 +94,10 @@ def _check_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
         elif isinstance(message, RequestVote) and (ack := acks.pop(message.src, None)):
             append, is_next_term = ack.request, message.term == ack.term + 1
             if append and append is latest.get((ack.dest, ack.src)) and is_next_term:
-                yield from _check_silence(append, message, append_times[ack.term, ack.dest])
+                # Until the acknowledgement arrived, the leader may have been waiting for it.
+                times = append_times[ack.term, ack.dest]
+                times = [time for time in times if time >= ack.envelope.received_at[0]]
+                yield from _check_silence(append, message, times)
 
 
 def _check_silence(append: Message, campaign: Message, times: list[int]) -> Iterator[Finding]:
@@ -127,7 +130,13 @@ def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
     for message in messages:
         if type(message) is not Message and message.src in voters:
             times[message.src].append(message.time)
-    waits = [(end - start, end, voter) for voter in voters for start, end in pairwise(times[voter])]
+        if isinstance(message, AppendEntries | Opaque) and message.dest in voters:
+            times[message.dest] += message.envelope.received_at  # it need not reply to heartbeats
+    waits = [
+        (end - start, end, voter)
+        for voter in voters
+        for start, end in pairwise(sorted(times[voter]))
+    ]
     wait, end, voter = max(waits, default=(0, 0, ""))
     if wait <= MAX_ELECTION_TIMEOUT or any(node_faults(record.history)):
         return

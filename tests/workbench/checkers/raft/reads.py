@@ -34,7 +34,7 @@ class Reads:
             self._clocks[sender][sender] = message.time
             self._stamps[message] = {**self._clocks[sender]}
         if request and sender in self._nodes:
-            if request.writes:
+            if request.writes and request.src not in self._nodes:  # a forward may be a retry
                 self._writes[sender].append((request, message))
             elif request.envelope.type == "read":
                 yield from self._check_read(request, message)

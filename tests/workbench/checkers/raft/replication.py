@@ -22,6 +22,7 @@ from workbench.checkers.raft.messages import (
     violation,
 )
 from workbench.model.finding import Finding
+from workbench.model.protocol import SERVICE_TYPES
 
 QUOTED_ID = re.compile(r'"([cn]\d+)"')  # a client id or node id in JSON text
 
@@ -121,7 +122,6 @@ class FollowerLogs:
             if campaign := self._elections.campaign_voted_for(message):
                 yield from self._check_up_to_date(message, campaign)
         elif isinstance(message, AppendResult) and (append := message.append):
-            self.has_seen_ack = True
             reflects_log = append.entries or self._heartbeats_check_log
             if reflects_log and message.success:
                 self._on_ack(message, append)
@@ -179,13 +179,15 @@ class FollowerLogs:
         """Records that a follower has the entries that it acknowledges."""
         # The follower may have accepted only a prefix of the entries, and any unknown integer field
         # could be its next_index. Assume the shortest such prefix.
-        limits = (number - 1 for number in ack.extras.values() if type(number) is int)
+        indices = filter(None, [ack.fields["last_log_index"], ack.fields["prev_log_index"]])
+        limits = (each - 1 for each in [*ack.extras.values(), *indices] if type(each) is int)
         index = min([append.last_index, *limits])
         if index > self._origin and index in append.terms and self._is_in_latest_term(ack):
             acked, old = EntryId(append.terms[index], index), self._ends.get(ack.src)
             if not old or not old.acked or (old.proof.term, old.acked) < (ack.term, acked):
                 last = EntryId(acked.term, index + self._index_offset)
                 self._ends[ack.src] = LogEnd(ack, last, acked)
+                self.has_seen_ack = True
 
     def _check_rejection(self, result: AppendResult, append: AppendEntries) -> Iterator[Finding]:
         """A follower must accept the entries that directly follow those it has acknowledged."""
@@ -275,6 +277,8 @@ class Commits:
         return bool(self._committed)
 
     def on_send(self, message: Message) -> Iterator[Finding]:
+        if message.dest in SERVICE_TYPES:  # the write may be stored there instead of in the log
+            self._entries_before.clear()
         if isinstance(message, AppendResult | Opaque):
             self._acked[message] = self._knowledge.delivered.get((message.dest, message.src))
         if isinstance(message, AppendEntries):

@@ -130,14 +130,12 @@ TEMPLATES: dict[Code, Template] = {
     "silent-nodes": Template("{nodes:and} never replied to an operation"),
     "unanswered-request": Template(
         "Example of a timeout",
+        "these messages contain {client}'s {type} or reply to it",
         quote="{route}",
         cases={
-            "delivered": case(
-                "{client}'s {type} stalled after the last message below",
-                "See node-logs/{node}.log.",
-            ),
-            "undelivered": case("{client}'s {type} stalled after a message failed to reach {node}"),
-            "late": case("the reply to {client}'s {type} arrived too late"),
+            "delivered": case("", "The last one reached {node}. See node-logs/{node}.log."),
+            "undelivered": case("", "The last one did not reach {node} in time."),
+            "late": case("", "The reply reached {client} too late."),
         },
         extra=_route,
     ),

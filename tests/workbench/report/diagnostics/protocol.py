@@ -115,13 +115,13 @@ TEMPLATES: dict[Code, Template] = {
     # Bugs that Maelstrom tolerates
     "contradictory-replies": Template(
         "Contradictory replies",
-        "{node} replied twice to one request from {client}, with a success and a definite error",
+        "{client} got both a success and a definite error for one request, from {senders:and}",
         "Make sure that each request is executed at most once, and gets a single reply.",
         "{first}\n{second}",
     ),
     "duplicate-reply": Template(
         "Duplicate reply",
-        "{node} sent {client} a second reply to one request",
+        "{client} got two replies to one request, from {senders:and}",
         "Clients ignore it. Make sure that the request was not executed twice.",
         "{first}\n{second}",
     ),

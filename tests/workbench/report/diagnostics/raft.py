@@ -165,6 +165,7 @@ TEMPLATES: dict[Code, Template] = {
                 "", 'No reply to {type} has a valid "{field}". ' + RENAME_HINT
             ),
             "relayed": case("", 'The "{field}" of {type} names a node other than its sender.'),
+            "disjoint-groups": case("", "The nodes form separate groups that exchange no RPCs."),
             "groups": case(
                 "",
                 'The field "{field}" of {type} could identify a Raft group. If it does not, '
