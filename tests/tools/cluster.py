@@ -105,9 +105,10 @@ class BaseCluster(World, Generic[ServerT]):
 
 
 class RaftCluster(BaseCluster[Raft]):
-    """Nodes n0, n1, ... running raft.py. Once messages are delivered, n0 is leader of term 1.
+    """Nodes n0, n1, ... running raft.py. n0 becomes leader of term 1 on the first `deliver()`.
 
-    Nodes persist their state in `folder`, if given. If `real` lists node ids, only those start.
+    Nodes persist their state in `folder`, if given. If `real` is not empty, only the nodes that it
+    lists are started.
     """
 
     def __init__(

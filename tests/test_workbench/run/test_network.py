@@ -143,7 +143,7 @@ def test_loss_and_duplication_affect_only_messages_between_nodes() -> None:
         assert sum(text.startswith(link) for text in texts) == 1000
     peers = [text for text in texts if text.startswith("n1 n0")]
     copies = len(peers) - len({*peers})
-    # About 200 messages are duplicated. 20 of those lose the original, so about 180 arrive twice.
+    # About 200 are duplicated. For 20 of them the original is dropped, so 180 arrive twice.
     assert 130 < copies < 230
     # About 100 messages are lost. 20 of those have a duplicate, so about 80 never arrive.
     assert 50 < 1000 - len({*peers}) < 110

@@ -206,7 +206,7 @@ def describe_outcome(scenario: Scenario) -> str:
     assert scenario.last_read
     if value := scenario.last_read.value:
         return f"The client reads x={value}, the last value written."
-    return "The client finds no x, which is correct: no write was acknowledged."
+    return "The read reports that x does not exist, which is correct: no write was acknowledged."
 
 
 def render_rule(rule: SafetyRule) -> str:

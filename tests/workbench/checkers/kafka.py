@@ -253,7 +253,7 @@ def _garbage_read(history: KafkaHistory) -> Finding | None:
 
 
 def _offset_errors(history: KafkaHistory) -> Iterator[Finding]:
-    """Yields offsets with several messages, and messages at several offsets."""
+    """Reports each offset that holds more than one message, and each duplicated message."""
     for key, log in history.logs.items():
         offsets_of: dict[Message, list[int]] = defaultdict(list)
         for offset in log.offset_at:

@@ -74,7 +74,7 @@ def from_results(results: Results) -> list[Finding]:
 
 
 def never_ok(record: Record) -> Iterator[Finding]:
-    """Reports each kind of operation that never succeeded, and failure to meet --availability."""
+    """Reports operation types that never succeeded, and whether the run missed --availability."""
     is_exempt_trial = record.options.may_reject_everything and record.validity("stats")
     if record.metadata.early_end or is_exempt_trial:
         return

@@ -66,7 +66,7 @@ class Exchange:
 
 
 class Selection:
-    """A run's weighted exchanges, from the end of setup to the point of failure."""
+    """A run's requests and replies up to its failure, scored by their relevance to it."""
 
     def __init__(self, record: Record) -> None:
         self._record = record

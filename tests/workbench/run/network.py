@@ -138,7 +138,7 @@ class Network:
         """Returns a number from 0 to 1 that depends only on the message's link and the time.
 
         A shared random generator would make shrinking harder: removing one operation would change
-        the latency and the loss of all later messages.
+        every later message's latency, and whether it is dropped.
         """
         link, millisecond = f"{message['src']} {message['dest']}", int(now() * 1000)
         last_millisecond, sequence = self._last_random.get(link, (0, 0))

@@ -70,7 +70,7 @@ class Search:
                 self._receive_result()
 
     async def beside(self) -> None:
-        """Receives the engine's results while the original test runs in real time."""
+        """Collects results from the background search while the user's test runs in real time."""
         startup = None
         while self._engine:
             if startup is None and (startup := _startup_seconds(self._original)) is not None:

@@ -18,7 +18,9 @@ from workbench.workloads import WORKLOADS
 
 SEEDS = 100_000
 MAX_SIZE = 30
-QUICK_SIZE = 4  # trials below this size run for less than a second, excluding startup and faults
+# With a `size` below this, a trial takes less than a second, plus the time that the nodes need to
+# start and to recover from faults.
+QUICK_SIZE = 4
 # A trial delays a message by at most twice its mean latency. Longer delays could trigger the nodes'
 # own timeouts.
 MEAN_LATENCIES_MS = 5.0, 20.0, 50.0

@@ -92,7 +92,7 @@ class Recording:
 
     path: Path
     text: str
-    # The history's line number in a file with one history per line; otherwise None.
+    # If the file has one history per line, this history's line number; otherwise None.
     line: int | None = None
 
     @property

@@ -10,7 +10,7 @@ Deltas are integers, and may be negative.
 
 Only the final reads decide the verdict. At the end of the run all faults stop, the
 nodes get 10 s to recover, and every client reads. Each read must return the sum of
-all acknowledged deltas. An add that failed or timed out may or may not be included.
+all acknowledged deltas. An add that got an error or timed out may or may not be included.
 """
 
 from __future__ import annotations

@@ -93,7 +93,7 @@ class LogEnd(NamedTuple):
     last: EntryId  # uses RequestVote's index numbering
     # The same entry, indexed as in AppendEntries; None if `proof` is a RequestVote.
     acked: EntryId | None = None
-    # An AppendEntries that arrived after `proof` but ends before `acked`.
+    # A delayed AppendEntries: it arrived after `proof`, but its last index is lower than `acked`.
     late_append: AppendEntries | None = None
 
 

@@ -62,7 +62,7 @@ def edge_lines(fields: Fields) -> list[str]:
         kind = "initial" if name in ("ww", "rw") and named["version"] is None else kind
         template = (
             f"{{a}} precedes {{b}} ({name}): {EDGES[kind]}"
-            "<{unread} (no read observed that version, so it comes after all observed ones)>"
+            "<{unread} (that version was never read, so it is ordered after all that were)>"
         )
         lines.append(
             fields.fill(template, first=fields.ops[number], second=fields.ops[after], **named)

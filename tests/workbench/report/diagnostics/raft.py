@@ -57,8 +57,8 @@ TEMPLATES: dict[Code, Template] = {
         "Leader Completeness violated (Raft §5.4)",
         "committed {entry:entry} is missing from the log of {node}, the leader of term {term}",
         "{nodes[1]} had committed the entry before replying to {nodes[2]}, but {node} has "
-        "{other_entry:entry} instead. Keep acknowledged entries, and vote only for a "
-        "candidate whose log is at least as up to date as your own.",
+        "{other_entry:entry} in its place. Never discard entries that you have acknowledged, and "
+        "vote only for a candidate whose log is at least as up to date as your own.",
     ),
     "election-restriction": Template(
         cases={
