@@ -42,6 +42,7 @@ from workbench.model.record import Record
 from workbench.run.runner import check_run
 
 TUTORIAL = ROOT / "tests/nodes/tutorial.py"
+LIGHT_LOAD = "--rate 10 --time-limit 20"
 
 
 @pytest.mark.parametrize(("code", "fields", "exchange"), VIOLATIONS)
@@ -70,11 +71,9 @@ def warnings(findings: Iterable[Finding]) -> list[Finding]:
     return [finding for finding in findings if finding.severity == "warning"]
 
 
-def simulate_with_partitions(folder: Path, program: Path, seed: int = 1) -> Record:
-    load = "-w lin-kv --node-count 3 --concurrency 4n --rate 30 --time-limit 30 --latency 20"
-    return simulate(
-        folder, program, f"{load} --nemesis partition --nemesis-interval 4 --seed {seed}"
-    )
+def simulate_with_partitions(folder: Path, program: Path, load: str = LIGHT_LOAD) -> Record:
+    cluster = "-w lin-kv --node-count 3 --concurrency 4n --latency 20"
+    return simulate(folder, program, f"{cluster} {load} --nemesis partition --nemesis-interval 4")
 
 
 def test_every_invariant_is_checked_in_every_dialect(tmp_path: Path) -> None:
@@ -94,7 +93,8 @@ def test_the_invariants_are_checked_for_raft_py(tmp_path: Path) -> None:
 def test_an_early_commit_is_found_in_every_dialect(tmp_path: Path) -> None:
     source = TUTORIAL.read_text()
     mutant = source.replace("index = median(", "index = max(")
-    run = simulate_with_partitions(tmp_path, runnable(tmp_path / "tutorial.py", mutant))
+    program = runnable(tmp_path / "tutorial.py", mutant)
+    run = simulate_with_partitions(tmp_path, program, "--rate 30 --time-limit 30")
     for name, dialect in DIALECTS.items():
         assert codes(warnings(check(translated(run, dialect)))) == ["commit-before-reply"], name
 

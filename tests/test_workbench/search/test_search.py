@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from html import escape
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ import pytest
 from support import ROOT
 from support.findings import find, saved_findings
 from support.terminal import ENVIRONMENT, runnable
+from workbench.store.run_files import recorded_command
 
 DEADLINE_SECONDS = 120
 SEARCHING = "Searching for a"
@@ -137,13 +139,15 @@ def test_a_counterexample_is_printed_while_the_test_runs(tmp_path: Path, start: 
     read_until(process, "of 1000 s")
     rest = interrupt(process)
     assert process.returncode != 0
-    assert "above" in rest and "generate_ok" not in rest
+    assert "above" in rest and "Found a counterexample" not in rest
+    # The trace is printed again only if it has shrunk in the meantime.
+    assert ("generate_ok" in rest) == ("shrinks to" in rest)
     assert not live_processes(node)
 
     run = tmp_path / "store" / "latest"
     assert subdirectories(run) == {"node-logs", "counterexample"}
     assert (run / "counterexample" / "node-logs" / "n0.log").exists()
-    assert "--trial" in (run / "report.html").read_text()  # the command of the counterexample
+    assert escape(recorded_command(run / "counterexample")) in (run / "report.html").read_text()
 
 
 def test_warnings_and_lack_of_progress_are_printed_while_the_test_runs(
