@@ -6,7 +6,7 @@ An operation is a list of micro-ops, although Maelstrom generates only one per o
     [:poll]                completes as [:poll {key [[offset message] ...]}]
 
 The checker reconstructs each key's log from the offsets that clients saw. Offsets may have gaps, so
-order is judged by a message's *position*: its index among the offsets in use.
+order is defined by a message's *position*: its index among the offsets in use.
 
 | error type            | meaning                                                            |
 |-----------------------|--------------------------------------------------------------------|
