@@ -11,7 +11,8 @@ due (on the timer thread), calls the `on_drained` handlers, and only then writes
 node can save its state before anybody hears about it.
 
 Also unlike node.rb, RPCs time out, messages that arrive before init wait for it, and bad input gets
-an error reply or a log line, but never stops the node.
+an error reply or a log line, but never stops the node. Nor does an exception in a handler, a
+callback or a timer, unless `fail_stop` is set.
 """
 
 from __future__ import annotations
@@ -25,10 +26,10 @@ import sys
 import threading
 import time
 import traceback
-from bisect import bisect, insort
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from heapq import heappop, heappush
 from queue import SimpleQueue
 from random import Random
 from typing import Any, NoReturn, TypeVar, overload
@@ -41,6 +42,7 @@ AnyHandler = TypeVar("AnyHandler", bound=Handler)
 
 RPC_TIMEOUT = 0.8  # seconds; leaves time to reply to a client, which waits at least 1 s
 MAX_EARLY_MESSAGES = 100_000  # buffered before init; the oldest are dropped
+TURN_GAP = 0.001  # seconds before a requested turn, in which the main thread can take the lock
 
 
 def _error(code: int) -> staticmethod[[str], RPCError]:
@@ -85,14 +87,23 @@ class Node:
         self.other_node_ids: list[str] = []
         self.lock = threading.RLock()  # held during each turn, so never wait while holding it
         self.random = Random()  # a simulation seeds it
-        # Ids start at the clock, so that a reply from before a restart matches no new request.
-        self._msg_ids = itertools.count(1 + int(self.now() * 1e6))
+        # If true, an unexpected exception exits the process before the drained handlers can save a
+        # half-updated state. A request's handler may still raise RPCError.
+        self.fail_stop = False
+        # Ids start at random, so that a reply from before a restart matches no new request. They
+        # stay below 2**53, where JSON parsers begin to round.
+        self._msg_ids = itertools.count(self.random.getrandbits(52))
         self._handlers: dict[str, Handler] = {"init": self._init}
         self._callbacks: dict[tuple[str, int], Handler] = {}  # by (dest, msg_id) of the request
         self._init_handlers: deque[Action] = deque()
         self._drained_handlers: list[Action] = []
         self._early: deque[Message] | None = deque(maxlen=MAX_EARLY_MESSAGES)  # None after init
-        self._timers: list[Timer] = []  # sorted by deadline
+        self._unanswered_inits: list[Message] = []
+        self._is_ready: Callable[[], object] = lambda: True  # whether init_ok may be sent
+        self._timers: list[tuple[float, int, Timer]] = []  # a heap, by deadline and then by age
+        self._timer_ids = itertools.count()
+        self._is_turn_requested = False
+        self._requested_turn = Timer(0, lambda: None)  # at most one is pending
         self._turn_thread: int | None = None  # the thread that is taking a turn
         self._outbox: list[str] = []  # the lines that this turn has sent
         self._deferred: deque[Action] = deque()  # calls from other threads, for the next turn
@@ -232,6 +243,18 @@ class Node:
         """Calls handler() before each turn's output is written. If it raises, the node exits."""
         self._drained_handlers.append(handler)
 
+    def request_turn(self) -> None:
+        """Asks for another turn soon after this one, in which a drained handler can continue."""
+        self._is_turn_requested = True
+
+    def delay_init_ok(self, until: Callable[[], object], at_most: float) -> None:
+        """Holds init_ok back until a turn ends with until() true, or for `at_most` seconds.
+
+        Call it in an `on_init` handler. The node handles messages and timers in the meantime.
+        """
+        deadline = self.after(at_most, lambda: None).deadline
+        self._is_ready = lambda: until() or self.now() >= deadline
+
     def now(self) -> float:
         """Returns seconds on a monotonic clock."""
         return time.monotonic()
@@ -281,7 +304,7 @@ class Node:
                 self.log(str(error))
             self._call_logging_errors(self.reply, msg, error.to_json())
         except Exception as error:
-            self.log(traceback.format_exc())
+            self._on_exception(error)
             crash = RPCError.crash(f"the handler failed: {type(error).__name__}: {error}")
             self._call_logging_errors(self.reply, msg, crash.to_json())
         except BaseException as error:  # a blocking handler's thread would swallow sys.exit()
@@ -290,8 +313,13 @@ class Node:
     def _call_logging_errors(self, action: Callable[..., object], *args: Any) -> None:
         try:
             action(*args)
-        except Exception:
-            self.log(traceback.format_exc())
+        except Exception as error:
+            self._on_exception(error)
+
+    def _on_exception(self, error: Exception) -> None:
+        if self.fail_stop:
+            self._exit(error)
+        self.log("".join(traceback.format_exception(error)))
 
     def _init(self, msg: Message) -> None:
         node_id, node_ids = msg["body"].get("node_id"), msg["body"].get("node_ids")
@@ -305,10 +333,15 @@ class Node:
         while self._init_handlers:
             self._init_handlers[0]()  # if it raises, the next init message tries it again
             self._init_handlers.popleft()
-        self.reply(msg, {"type": "init_ok"})
+        self._unanswered_inits.append(msg)
+        self._answer_inits()
         early, self._early = self._early or (), None
         for message in early:
             self._handle(message)
+
+    def _answer_inits(self) -> None:
+        while self._unanswered_inits and self._is_ready():
+            self.reply(self._unanswered_inits.pop(0), {"type": "init_ok"})
 
     # Turns
 
@@ -322,8 +355,13 @@ class Node:
                 action(*args)
                 for handler in self._drained_handlers:
                     handler()
+                self._answer_inits()
                 self._write("".join(self._outbox).encode())
                 self._outbox.clear()
+                if self._is_turn_requested:
+                    self._is_turn_requested = False
+                    self._requested_turn.cancel()
+                    self._requested_turn = self.after(TURN_GAP, lambda: None)
             except BaseException as error:
                 self._exit(error)
             finally:
@@ -341,16 +379,16 @@ class Node:
             self._wakeup.set()
 
     def _schedule(self, timer: Timer) -> None:
-        insort(self._timers, timer, key=lambda timer: timer.deadline)
-        if self._timers[0] is timer:
+        heappush(self._timers, (timer.deadline, next(self._timer_ids), timer))
+        if self._timers[0][-1] is timer:
             self._wakeup.set()
 
     def _next_turn_at(self) -> float:
         """Returns when the timer thread has work to do; inf for never."""
         with self.lock:
-            while self._timers and not self._timers[0].action:
-                del self._timers[0]  # cancelled
-            deadline = self._timers[0].deadline if self._timers else math.inf
+            while self._timers and not self._timers[0][-1].action:
+                heappop(self._timers)  # cancelled
+            deadline = self._timers[0][0] if self._timers else math.inf
             return -math.inf if self._deferred else deadline
 
     def _run_timers(self) -> None:
@@ -361,8 +399,9 @@ class Node:
                 self._wakeup.clear()
 
     def _run_due_timers(self) -> None:
-        count = bisect(self._timers, self.now(), key=lambda timer: timer.deadline)
-        due, self._timers = self._timers[:count], self._timers[count:]
+        now, due = self.now(), []
+        while self._timers and self._timers[0][0] <= now:
+            due.append(heappop(self._timers)[-1])
         for timer in due:
             if timer.action:
                 self._call_logging_errors(timer.action)
@@ -387,11 +426,14 @@ class Node:
         """Exits without writing this turn's output, which may depend on state that is not saved."""
         if isinstance(error, KeyboardInterrupt):
             raise error
-        if isinstance(error, SystemExit) and isinstance(error.code, str):
-            self.log(error.code)
-        else:
-            self.log("".join(traceback.format_exception(error)) + "exiting; this turn sent nothing")
-        os._exit(1)
+        try:
+            if isinstance(error, SystemExit) and isinstance(error.code, str):
+                self.log(error.code)
+            else:
+                trace = "".join(traceback.format_exception(error))
+                self.log(f"{trace}exiting; this turn sent nothing")
+        finally:  # logging can fail too, for lack of memory
+            os._exit(1)
 
 
 class Timer:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import subprocess
@@ -17,7 +18,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node import Body, Message, Node, RPCError
+from node import TURN_GAP, Body, Message, Node, RPCError
 from support import ROOT
 from tools.world import InProcessNode, World
 from workbench.run.virtual_node import Exited
@@ -124,6 +125,19 @@ def test_init_handlers_are_retried_until_they_succeed_and_run_before_init_ok() -
     for _ in range(2):
         world.request("n1", INIT)
     assert (calls, world.ready) == ([([], [])] * 3, ["n1", "n1"])
+
+
+@pytest.mark.parametrize(("ready_at", "sent_at"), [(2.0, 2.0), (9.0, 5.0)])
+def test_init_ok_can_wait_for_a_condition_or_a_deadline(ready_at: float, sent_at: float) -> None:
+    world, node = make_world(init=False)
+    node.after(ready_at, lambda: None)
+    node.on_init(lambda: node.delay_init_ok(until=lambda: world.time >= ready_at, at_most=5))
+    world.init()
+    assert world.call("n1", {"type": "x"}) == {"type": "x_ok"}
+    world.until(lambda: world.ready)
+    assert world.time == sent_at
+    world.advance(20)
+    assert world.ready == ["n1"]
 
 
 # Requests
@@ -268,6 +282,44 @@ def test_a_base_exception_in_a_handler_or_timer_exits_the_node(error: BaseExcept
         world.advance(2.0)
 
 
+@pytest.mark.parametrize("source", ["handler", "callback", "timer"])
+def test_with_fail_stop_an_exception_exits_before_anything_is_saved_or_sent(source: str) -> None:
+    world, node = make_world("n2")
+    node.fail_stop = True
+    saves: list[bool] = []
+    failures: list[bool] = []
+
+    def bug(msg: object = None) -> None:
+        node.send("c1", {"type": "hello"})
+        failures.append(True)
+        raise ValueError("bug")
+
+    node.on_drained(lambda: saves.extend(failures))
+    node.on("bug", bug)
+    node.on("refuse", fail(RPCError.abort("no")))
+    assert world.call("n1", {"type": "refuse"})["code"] == 14
+    with pytest.raises(Exited, match="ValueError: bug"):
+        if source == "handler":
+            world.request("n1", {"type": "bug"})
+        elif source == "callback":
+            node.rpc("n2", {"type": "ping"}, bug)
+        else:
+            node.after(1, bug)
+        world.advance(2)
+    assert not saves and not world.inbox
+
+
+def test_requests_for_another_turn_add_up_to_one() -> None:
+    world, node = make_world()
+    node.on("work", lambda msg: node.request_turn())
+    for _ in range(3):
+        world.request("n1", {"type": "work"})
+        world.advance(TURN_GAP / 10)
+    turns = node.turns
+    world.advance(1)
+    assert node.turns == turns + 1
+
+
 def test_a_send_from_another_thread_does_not_wait_for_the_turn() -> None:
     """The handler blocks until another thread has sent, so a blocking send would deadlock."""
     world, node = make_world()
@@ -370,17 +422,20 @@ def test_an_rpc_calls_back_once_and_cancels_its_timeout() -> None:
         1.0,
         lambda: outcomes.append("late"),
     )
+    world.advance(0, delivering=False)
+    msg_id = world.mail[0]["body"]["msg_id"]
     world.advance(0.5)
     turns = node.turns
     world.advance(10.0)
     assert node.turns == turns
-    node.read(line("n2", type="pong", in_reply_to=1))
+    node.read(line("n2", type="pong", in_reply_to=msg_id))
     assert outcomes == ["pong"]
 
 
 def test_an_rpc_without_a_reply_calls_on_timeout_once() -> None:
     world, node = make_world("n2")
     world.lost = lambda message: True
+    node._msg_ids = itertools.count(1)
     outcomes: list[object] = []
     node.rpc("n2", {"type": "ping"}, outcomes.append, 1.0, lambda: outcomes.append(world.time))
     world.advance(0)
@@ -417,7 +472,7 @@ def test_an_rpc_ignores_replies_from_other_nodes_or_to_an_earlier_incarnation() 
     def ask(node: InProcessNode) -> int:
         """Sends n2 a request, and returns its msg_id."""
         node.rpc("n2", {"type": "ping"}, callback)
-        world.advance(0.001, delivering=False)
+        world.advance(0, delivering=False)
         return int(world.mail.pop()["body"]["msg_id"])
 
     before = ask(old)

@@ -183,6 +183,43 @@ def test_kill_can_interrupt_a_transaction_or_a_batch_of_messages(tmp_path: Path)
     assert {*Counter(hellos).values()} == {1, 2, 3}
 
 
+FILES = """
+import fcntl, os
+
+lock = open(sys.argv[1] + "/lock", "w")
+fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+lock.write("never flushed")
+
+@node.on("echo")
+def echo(msg):
+    with open(sys.argv[1] + "/new", "wb") as file:
+        node.log("opened")
+        os.pwrite(file.fileno(), b"data", 0)
+        node.log("wrote")
+        os.fsync(-1)  # a real sync would fail
+        node.log("synced")
+    os.rename(sys.argv[1] + "/new", sys.argv[1] + "/state")
+    node.log("renamed")
+    node.reply(msg, {"type": "echo_ok", "echo": msg["body"]["echo"]})
+"""
+
+
+def test_kill_can_strike_between_file_operations_and_releases_locks(tmp_path: Path) -> None:
+    args = "--rate 50 --concurrency 300 --nemesis kill --nemesis-interval 0.5 --kill-targets one"
+    run = simulate(tmp_path, FILES, f"-w echo {args} -- {tmp_path}")
+    assert not problems(run)
+    (log,) = tmp_path.glob("*/node-logs/n0.log")
+    last_lines = re.findall(r"\d  (.*)\n.*--- n0: killed", log.read_text())
+    assert {"opened", "wrote", "synced", "renamed"} <= {*last_lines}
+    assert (tmp_path / "lock").read_text() == ""
+
+
+def test_a_slow_clock_does_not_make_init_time_out(tmp_path: Path) -> None:
+    program = f"node.on_init(lambda: node.delay_init_ok(lambda: False, 5)){ECHO}"
+    faults = "--nemesis kill,clock --max-clock-rate 10 --nemesis-interval 20"
+    assert not problems(simulate(tmp_path, program, f"-w echo --rate 1 --time-limit 500 {faults}"))
+
+
 ENDLESS: dict[str, dict[str, Any]] = {
     "@node.on('echo')\ndef wait(msg):\n    while True: pass": {
         "case": "slow-handler",

@@ -94,7 +94,10 @@ class Cluster:
         # Reconnecting discards the messages that were queued for the node. This happens here and
         # not in `kill`, because a simulated node keeps handling messages until it actually dies.
         self.network.connect(node_id, node.receive)
-        client = InitClient(node_id, self.network, INIT_TIMEOUT_SECONDS, self._on_timeout)
+        # A node may wait before it replies, and the clock fault can stretch that wait.
+        slowdown = self._options.max_clock_rate if "clock" in self._options.nemesis else 1
+        timeout = INIT_TIMEOUT_SECONDS * slowdown
+        client = InitClient(node_id, self.network, timeout, self._on_timeout)
         try:
             reply = await client.ask("init", {"node_id": node_id, "node_ids": self.node_ids})
             if reply.get("type") != "init_ok":  # like Maelstrom, allow any other fields

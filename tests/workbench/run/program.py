@@ -2,7 +2,8 @@
 
 The program must be built on node.py, and may span several files. It may use `print`, `sys.argv`,
 `time`, `random`, `secrets`, `uuid4`, `sqlite3` and locks. Only blocking handlers may sleep, and
-nothing may start a thread. `datetime.now()`, files and sockets are not faked.
+nothing may start a thread. Files are real, except that syncs do nothing. `datetime.now()` and
+sockets are not faked.
 """
 
 import ast

@@ -8,6 +8,7 @@ JSON.
 from __future__ import annotations
 
 import asyncio
+import builtins
 import inspect
 import io
 import json
@@ -22,6 +23,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
+from weakref import WeakSet
 
 import node as node_module
 from workbench.clock import REAL_TIME, Interrupted, Overdue, now, seeded_rng, watchdog
@@ -42,7 +44,14 @@ MAX_EVENTS_PER_SECOND = 20_000
 # so that a stuck blocking handler hits that limit first and gets a more specific error.
 MAX_TURN_SECONDS = 5.0
 # The originals of functions that are patched while a node runs.
-REAL_CONNECT, REAL_BREAKPOINT_HOOK = sqlite3.connect, sys.breakpointhook
+REAL_OPEN, REAL_CONNECT, REAL_BREAKPOINT_HOOK = open, sqlite3.connect, sys.breakpointhook
+# The functions of `os` that a kill can precede, and what each does in a simulation. A sync does
+# nothing, because killing a process leaves the operating system's page cache intact.
+FILE_OPERATIONS: dict[str, Callable[..., object]] = {
+    **{name: getattr(os, name) for name in ("pwrite", "ftruncate", "rename", "replace")},
+    "fsync": lambda file: None,
+    "fdatasync": lambda file: None,
+}
 
 
 class NodeClock:
@@ -76,9 +85,10 @@ class SimulatedNode:
     A *turn* is one call into the node to handle messages or run timers. Messages that arrive at the
     same time, or during a pause, are handled in a single turn.
 
-    A kill can interrupt a turn. Each SQL statement, each line of output and the end of each turn
-    counts as a *step*, and a killed node dies after a random number of further steps. Only
-    committed transactions survive.
+    A kill can interrupt a turn. Each of the FILE_OPERATIONS, each SQL statement, each line of
+    output and the end of each turn counts as a *step*, and a killed node dies after a random number
+    of further steps. Its databases and the files that it got from open() are then closed, which
+    releases their locks. Buffered writes and uncommitted transactions are lost.
 
     `on_stdout(line)` and `on_stderr(text)` are called for each line of output.
     """
@@ -99,7 +109,7 @@ class SimulatedNode:
         self._random = seeded_rng(options.seed, f"machine {node_id}")
         self._clock = NodeClock(self._random.uniform(0, MAX_CLOCK_OFFSET_SECONDS))
         self._node: VirtualNode | None = None  # None while the node is down; replaced on restart
-        self._databases: list[Database] = []
+        self._files = WeakSet[Any]()  # open files and databases
         self._inbox: list[Message] = []  # messages to handle in the next turn
         self._outbox: list[bytes] = []  # lines written during the current turn
         self._is_paused = False
@@ -149,6 +159,8 @@ class SimulatedNode:
             (sys, "stderr", LineWriter(self._log_stderr)),
             (sys, "breakpointhook", _breakpoint),
             (sqlite3, "connect", self._connect),
+            (builtins, "open", self._open),
+            *((os, name, partial(self._after_step, f)) for name, f in FILE_OPERATIONS.items()),
         )
 
     def receive(self, message: Message) -> bool:
@@ -179,9 +191,8 @@ class SimulatedNode:
         """Stops the node immediately. Its uncommitted transactions and unsent output are lost."""
         if self._node:
             self._node.kill_handler_threads()
-        for database in self._databases:
-            database.close()
-        self._databases.clear()
+        while self._files:
+            self._files.pop().close()
         self._inbox.clear()
         self._outbox.clear()
         self._node = None
@@ -294,10 +305,21 @@ class SimulatedNode:
 
     # The program's I/O
 
+    def _open(self, path: Any, *args: Any, **options: Any) -> Any:
+        file = REAL_OPEN(path, *args, **options)
+        if not isinstance(path, int):  # a descriptor, such as stderr, may be the workbench's
+            buffer = getattr(file, "buffer", file)
+            self._files.add(getattr(buffer, "raw", buffer))  # closing this flushes nothing
+        return file
+
+    def _after_step(self, operation: Callable[..., object], *args: Any, **options: Any) -> object:
+        self._step()
+        return operation(*args, **options)
+
     def _connect(self, *args: Any, **options: Any) -> Database:
         database: Database = REAL_CONNECT(*args, **{**options, "factory": Database})
         database.step = self._step
-        self._databases.append(database)
+        self._files.add(database)
         database.execute("PRAGMA synchronous=OFF")
         return database
 

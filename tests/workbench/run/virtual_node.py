@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import itertools
 import math
 import threading
 import traceback
@@ -55,6 +56,8 @@ class VirtualNode(Node):
         self.has_called_main = False
         super().__init__()
         self.random = rng
+        # Derive the first msg_id from the generator without using up any of its numbers.
+        self._msg_ids = itertools.count(hash(rng.getstate()[1]) % 2**52)
         # No lock is needed, because only one thread runs the node's code at a time.
         self.lock = nullcontext()  # type: ignore[assignment]
 
