@@ -3,67 +3,52 @@
 
     ./maelstrom test -w lin-kv --bin raft.py --time-limit 10 --node-count 3 --concurrency 2n
 
-The file grows as Maelstrom's Raft tutorial does: the state machine (`Map`), a single server
-(`Server`), the `Log`, and `Raft` with its elections and replication. Start with those.
-The rest is what a real store needs as well: `Forwarder` and `Sessions` for clients, `Snapshots`,
-`Recovery`, `Storage`, and the details of the Map. Section numbers refer to the Raft paper (Ongaro
-and Ousterhout, "In Search of an Understandable Consensus Algorithm"), "thesis" to Ongaro's.
+Maelstrom runs this program as each node of a cluster, sends it reads and writes, injects faults,
+and checks that the cluster behaves like a single copy of the data. Its Raft tutorial begins with a
+server that has no replication. So does this file, and each further part builds on those before it:
 
-Guarantees:
-1. No request can take the cluster down. A request or a stored value may have 100 kB of ASCII JSON
-   and 100 levels, a key 64 bits if it is an integer, and a transaction 1,000 operations. It may
-   return 500 kB, counting each list that it appends to. Beyond that, the reply is a definite error.
-   A line that cannot be parsed is skipped.
-2. Retries and pipelining are safe. A write, cas or txn that its client sends again, unchanged and
-   to any node, takes effect once and gets the original reply. This holds within the session window:
-   the last 8 MB of replies to all clients, or 28,000 writes. Error 11 describes only one attempt.
-3. Values compare as JSON: true is not 1, but 1 equals 1.0.
-4. Safety does not depend on clocks, and a node that is cut off from the majority serves no read.
-   (With --lease-reads, no clock may run more than 10% faster than another, or be suspended.)
-5. Damage is detected. A damaged file, or one from another cluster, is never served or replicated.
-6. A node that lost its state repairs itself from its peers, which must all be reachable for that.
-   Damaged files are set aside. If too many lost their state, the cluster refuses to serve.
-7. Snapshots do not stall the node: they are saved and sent in slices.
+1. A single server: the tutorial's first chapter, with a `Map` and a `Server` that applies requests.
+2. Raft: the nodes agree on a log of commands. Elections, replication and reads come first, and then
+   timing and snapshots.
+3. The replicated store: a `Server` that passes its requests through that log.
+4. Durability: a node's file, and how a node starts if it has none.
+5. Helpers that all parts may call, such as transactions and validation. They teach no Raft.
 
-Some losses cannot be detected:
-- A majority has no state at all, and hears from nobody else. A node that never heard from the
-  cluster counts as one. So does a single-node cluster whose files were all deleted.
-- A majority, or a single-node cluster, has the files of one other cluster. A node that has not yet
-  seen a commit counts towards that majority.
-- A node's files were all replaced by an older copy, or by those of a cluster without a commit.
+To learn Raft, read parts 1 and 2. Section and figure numbers refer to the Raft paper (Ongaro and
+Ousterhout, "In Search of an Understandable Consensus Algorithm"), and "thesis" to Ongaro's
+dissertation. Part 2 has three things from the thesis: Pre-Vote, a leader that steps down when it is
+cut off, and reads that skip the log. Its own additions are a measured election timeout, and a few
+lines for nodes that lose their disk.
 
-The set of nodes is fixed, and all data must fit in memory.
+The store's exact guarantees and limits are in the docstring of `main`, which --help prints.
 """
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import json
 import math
 import os
-import sqlite3
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
-from bisect import bisect_left
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from functools import partial
 from hashlib import blake2b
+from inspect import getdoc
 from itertools import chain, count
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, BinaryIO, NamedTuple, Protocol, TypeVar
 from zlib import crc32
 
-from node import Body, Message, Node, RPCError, encode
+from node import Action, Body, Message, Node, RPCError, encode
 
-# Limits on clients. Sizes are in bytes of JSON.
-MAX_REQUEST_SIZE = 100_000
-MAX_VALUE_SIZE = 100_000
-MAX_REPLY_SIZE = 500_000
-MAX_TXN_LENGTH = 1_000
-MAX_NESTING = 100  # levels of lists and objects; Python's json module fails near 1,000
-MAX_INTEGER_KEY = 2**64  # larger ones could all be given the same hash
-MAX_BACKLOG = 1_000  # requests that may wait; more would delay heartbeats
+# ==================================================================================================
+# Part 1: a single server, as in the tutorial's first chapter
+# ==================================================================================================
 
 
 class Map:
@@ -91,7 +76,7 @@ class Map:
                     if json_equal(value := self.map[k], op["from"]):
                         return Map(self.map | {k: op["to"]}), {"type": "cas_ok"}
                     else:
-                        text = f"expected {op['from']!r:.100}, but had {value!r:.100}"
+                        text = f"expected {brief(op['from'])}, but had {brief(value)}"
                         return self, RPCError.precondition_failed(text).to_json()
                 else:
                     return self, RPCError.key_does_not_exist("not found").to_json()
@@ -110,569 +95,11 @@ class Server:
         self.node.on("read", self.client_req)
         self.node.on("write", self.client_req)
         self.node.on("cas", self.client_req)
+        self.node.on("txn", self.client_req)
 
     def client_req(self, msg: Message) -> None:
         """Applies a client's request to the state machine, and sends the reply."""
-        request = parse_request(msg)
-        with self.lock:
-            self.state_machine, res = self.state_machine.apply(request.op)
-            self.node.reply(msg, res)
-
-
-class Request(NamedTuple):
-    """A client's request, as nodes forward and log it."""
-
-    client: str
-    op: Body  # with its msg_id
-    size: int  # in bytes
-    digest: str  # of the client and the op, so a retry has the same one; "" for a read
-    checked_index: int = 0  # no entry up to this index is a copy of it; see `Sessions`
-
-
-class Entry(NamedTuple):
-    """A log entry: a request, and the term of the leader that appended it."""
-
-    term: int
-    request: Request | None = None  # None for the no-op that begins a term (section 8)
-
-    @staticmethod
-    def from_json(term: int, request: list[Any] | None) -> Entry:
-        return Entry(term, Request(*request) if request else None)
-
-
-class Log:
-    """The sequence of requests that all nodes agree on. Indexes begin at 1.
-
-        index    0   1     2     3     4     5
-        term     0   1     1     1     3     3
-        writes   -   -    x=1   y=2    -    x=3
-
-    Here term 2 had no leader, or its leader's entries were lost. If two logs have an entry with the
-    same index and term, they are equal up to that entry (Log Matching, section 5.3).
-    """
-
-    def __init__(self, base: int = 0, term: int = 0) -> None:
-        self.base = base  # index of the last discarded entry (section 7)
-        self.entries = [Entry(term)]  # entries[0] stands for the entry at `base`
-        self.byte_counts = [0]  # for each entry, the bytes of memory that the log takes up to it
-        self.saved_index = base  # up to this index, storage has the same entries
-
-    @property
-    def last_index(self) -> int:
-        return self.base + len(self.entries) - 1
-
-    @property
-    def position(self) -> tuple[int, int]:
-        """The last entry's term and index. The greater position is more up-to-date (5.4.1)."""
-        return self.entries[-1].term, self.last_index
-
-    def __getitem__(self, index: int) -> Entry:
-        return self.entries[index - self.base]
-
-    def has(self, index: int, term: int) -> bool:
-        """Whether there is an entry of this term at `index`, which must be at least `base`."""
-        return index <= self.last_index and self[index].term == term
-
-    def between(self, first: int, last: int) -> list[Entry]:
-        """Returns the entries from index `first` to index `last`, inclusive."""
-        return self.entries[first - self.base : last - self.base + 1]
-
-    def append(self, entry: Entry) -> None:
-        self.entries.append(entry)
-        size = ENTRY_OVERHEAD + (entry.request.size if entry.request else 0)
-        self.byte_counts.append(self.byte_counts[-1] + size)
-
-    def index_at_bytes(self, index: int, size: int) -> int:
-        """Returns the index about `size` bytes after `index`, or before it if `size` < 0."""
-        offset = self.byte_counts[index - self.base] + size
-        return min(self.base + bisect_left(self.byte_counts, offset), self.last_index)
-
-    def truncate_after(self, index: int) -> None:
-        del self.entries[index - self.base + 1 :], self.byte_counts[index - self.base + 1 :]
-        self.saved_index = min(self.saved_index, index)
-
-    def discard_through(self, index: int) -> None:
-        del self.entries[: index - self.base], self.byte_counts[: index - self.base]
-        self.base, self.saved_index = index, max(self.saved_index, index)
-
-
-# Times in seconds
-TICK = 0.04  # between two calls of Raft.tick
-TIME_SLICE = 0.01  # a turn applies entries, or serves reads, for at most this long
-RETRY_INTERVAL = 0.3  # between two requests for votes, or two probes
-FIRST_TIMEOUT = 1.0  # the election timeout until a round trip has been measured
-MIN_TIMEOUT, MAX_TIMEOUT = 0.3, 10.0  # bounds of the election timeout
-REQUEST_TIMEOUT = 0.9  # a node works on a request for this long; its client waits at least 1 s
-
-# Fractions of the election timeout. That is measured, so all these follow the network's speed.
-ROUND_TRIP_FRACTION = 1 / 3
-HEARTBEAT_FRACTION = 1 / 3  # between two messages to an idle follower
-BATCH_FRACTION = 1 / 40  # between two messages to a follower that has not replied to the first
-LEASE_FRACTION = 0.9  # less than 1, because clocks drift
-
-# Sizes in bytes of memory
-ENTRY_OVERHEAD = 1_000  # of a log entry, in addition to its JSON
-MESSAGE_SIZE = 1_000_000  # of the entries in one message
-
-
-class Echo(NamedTuple):
-    """Identifies a request between nodes. The reply repeats it."""
-
-    nonce: int  # changes when the sender restarts, and for a second probe
-    term: int
-    round: int  # see `Leadership`; 0 from other roles
-    sent_at: float  # on the sender's clock
-
-
-@dataclass
-class Progress:
-    """What a leader knows about one follower.
-
-    The leader does not wait for a reply before it sends more, and it sends each unacknowledged
-    entry twice, so that the next message makes up for a lost one. That takes two indexes where
-    figure 2 has one. After a message with entries 5 to 7, `next_index` is 5 and `unsent_index` is
-    8. The next message has entries 5 to 9, and then they are 8 and 10.
-    """
-
-    next_index: int  # the next message starts here
-    unsent_index: int  # the first entry that has never been sent
-    match_index: int = 0  # up to this index, the follower's log equals the leader's (figure 2)
-    snapshot: OutgoingSnapshot | None = None  # being sent instead of entries
-
-    # The last message that was sent, and the latest one that the follower has replied to
-    sent_round: int = 0
-    sent_at: float = -math.inf
-    acked_round: int = 0
-    acked_sent_at: float = -math.inf
-
-    rewound_round: int = 0  # rejections of messages up to this round have been acted on
-    reset_round: int = 0  # replies to messages up to this round predate a loss of its state
-
-    def rewind(self) -> None:
-        """Continues after the last entry that is known to match."""
-        self.next_index = self.unsent_index = self.match_index + 1
-        self.rewound_round = self.sent_round
-
-
-class Read(NamedTuple):
-    """A read that waits at the leader (section 8)."""
-
-    request: Request
-    read_index: int  # it must see the entries up to this index
-    round: int  # a majority must have replied to a message of at least this round
-
-
-class Leadership:
-    """The state of a leader. It is created by an election, and dropped with the role.
-
-    Each turn is a *round*. Messages carry its number and replies echo it, so the leader knows
-    without a clock whether a follower replied to a message that was sent after some event.
-    """
-
-    def __init__(self, followers: list[str], first_index: int, round_trip: float) -> None:
-        self.first_index = first_index  # of this term's no-op
-        self.progress = {node_id: Progress(first_index, first_index) for node_id in followers}
-        self.round = 1
-        self.round_trip = round_trip  # smoothed seconds until a majority has replied
-        self.reads: list[Read] = []
-
-    def reached_by_majority(self, own: Any, field: Callable[[Progress], Any]) -> Any:
-        """Returns the highest value that a majority has reached, counting the leader's own."""
-        values = sorted([own, *map(field, self.progress.values())])
-        return values[-majority(len(values))]
-
-    def confirmed_round(self) -> float:
-        """Returns the last round in which a majority is known to have followed this leader."""
-        return float(self.reached_by_majority(math.inf, lambda follower: follower.acked_round))
-
-    def confirmed_at(self) -> float:
-        """Returns the time of that round."""
-        return float(self.reached_by_majority(math.inf, lambda follower: follower.acked_sent_at))
-
-
-def majority(node_count: int) -> int:
-    """Returns the size of a majority. Any two majorities have a node in common."""
-    return node_count // 2 + 1
-
-
-class Raft(Server):
-    """A server that agrees with its peers on a log, and applies that log to its Map.
-
-    Time is divided into terms, and a majority elects at most one leader for each. A committed entry
-    is in the logs of a majority. So a later leader needs the vote of a node that has the entry, and
-    gets it only if its own log is at least as up-to-date.
-
-    The node works in *turns*: it handles the messages that have arrived or the timers that are due,
-    and then calls `end_turn`. Handlers may send at once, because no message leaves before
-    `end_turn` has saved the state. On a first reading, follow these two paths, and skip the lines
-    about `recovery`, `catch_up_position`, `nonce` and `cluster`, which deal with lost disks:
-
-    - An election: check_election_deadline, become_pre_candidate, request_votes, on_request_vote,
-      on_request_vote_res, count_votes, become_candidate, the same again, become_leader.
-    - A write: client_req, and by way of the `Forwarder`, propose on the leader. Its end_turn calls
-      replicate_log and send_append_entries. The followers run on_append_entries, and the leader
-      on_append_entries_res. Its next end_turn calls advance_commit_index and advance_state_machine.
-    """
-
-    def __init__(
-        self, node: Node | None = None, storage: Storage | None = None, lease_reads: bool = False
-    ) -> None:
-        super().__init__(node)
-        self.storage, self.lease_reads = storage, lease_reads
-        self.forwarder, self.snapshots = Forwarder(self), Snapshots(self)
-
-        self.node.on_init(self.init)
-        self.node.on("txn", self.client_req)
-        self.on_peer("request_vote", self.on_request_vote)
-        self.on_peer("request_vote_res", self.on_request_vote_res)
-        self.on_peer("append_entries", self.on_append_entries)
-        self.on_peer("append_entries_res", self.on_append_entries_res)
-        self.on_peer("forward", self.forwarder.on_forward)
-        self.on_peer("install_snapshot", self.snapshots.on_install_snapshot)
-        self.on_peer("install_snapshot_res", self.snapshots.on_install_snapshot_res)
-        self.on_peer("probe", self.on_probe)
-        self.on_peer("probe_res", self.on_probe_res)
-
-    def start(self, saved: HardState, log: Log, snapshot: IncomingSnapshot) -> None:
-        """Becomes a follower with this persistent state."""
-        # Persistent state (figure 2)
-        self.term, self.voted_for = saved.term, saved.voted_for
-        self.log = log
-
-        # Volatile state (figure 2)
-        self.role = "follower"  # or "pre-candidate", "candidate", "leader"
-        self.leader: str | None = None  # of this term, while this node hears from it
-        self.commit_index = self.last_applied = log.base
-        self.state_machine, self.sessions = snapshot.state_machine(), snapshot.sessions
-        self.votes: set[str] = set()  # while it campaigns
-        self.leadership: Leadership | None = None  # while it leads
-
-        # Timing, in seconds. Until `sticky_until`, the node votes for nobody (thesis 4.2.3). A
-        # restarted node may have heard from its leader a moment ago.
-        self.election_timeout = saved.election_timeout
-        self.sticky_until = self.node.now() + self.election_timeout if self.term else -math.inf
-        self.reset_election_deadline()
-
-        # Protection against lost and misplaced files; see `Recovery` and `ClusterId`
-        self.nonce = self.node.random.getrandbits(48)  # replies with another one are stale
-        self.recovery = None if self.term else Recovery(self, saved.has_lost_state)
-        self.catch_up_position = saved.catch_up_position  # (0, 0) unless it ever lost its log
-        self.cluster = saved.cluster
-        self.foreign_peers: set[str] = set()  # those that it has warned about
-
-    def init(self) -> None:
-        self.majority = majority(1 + len(self.node.other_node_ids))
-        self.load()
-        self.node.on_drained(self.end_turn)
-        self.node.every(TICK, self.tick)
-        self.node.every(RETRY_INTERVAL, self.request_votes)
-
-    def tick(self) -> None:
-        """Runs the timers. The `end_turn` that follows also sends the heartbeats that are due."""
-        self.check_election_deadline()
-        self.forwarder.expire_requests()
-        self.snapshots.tick()
-
-    def end_turn(self) -> None:
-        """Does the work that follows from this turn's messages, and saves the state (figure 2)."""
-        if self.recovery:
-            self.recovery.advance()
-        self.forwarder.forward_new_requests()
-        if self.leadership:
-            self.advance_commit_index(self.leadership)
-        self.advance_state_machine()
-        if self.leadership:
-            self.serve_reads(self.leadership)
-            self.replicate_log(self.leadership)
-        if self.storage:
-            self.storage.save(self.hard_state(), self.log)
-
-    # Elections (section 5.2)
-
-    def reset_election_deadline(self) -> None:
-        """Sets the deadline one to two timeouts ahead: at random, so that votes rarely split."""
-        delay = self.election_timeout * self.node.random.uniform(1, 2)
-        self.election_deadline = self.node.now() + delay
-
-    def check_election_deadline(self) -> None:
-        """Campaigns at the deadline. A leader reaches it only if it loses its majority."""
-        now = self.node.now()
-        if self.leadership and now < self.leadership.confirmed_at() + self.election_timeout:
-            self.reset_election_deadline()
-        elif now >= self.election_deadline:
-            if self.leadership:
-                self.become_follower("lost its majority")  # CheckQuorum (thesis 6.2)
-            self.leader = None
-            self.reset_election_deadline()
-            if self.may_campaign():
-                self.become_pre_candidate()
-
-    def may_campaign(self) -> bool:
-        """True, unless the node has lost its state and not yet caught up."""
-        if self.recovery:
-            return self.recovery.may_be_new_cluster()
-        return self.log.position >= self.catch_up_position
-
-    def advance_term(self, term: int) -> None:
-        self.term, self.voted_for = term, None
-        self.recovery = None  # with a term, the node has state
-
-    def maybe_step_down(self, term: int) -> None:
-        """Becomes a follower if another node is in a later term (section 5.1)."""
-        if term > self.term:
-            self.advance_term(term)
-            self.become_follower("saw a later term")
-
-    def become_follower(self, reason: str) -> None:
-        self.role, self.leader, self.leadership = "follower", None, None
-        self.note(f"follower, {reason}")
-
-    def become_pre_candidate(self) -> None:
-        """Asks whether it could win before it starts a disruptive term (Pre-Vote, thesis 9.6)."""
-        if self.role != "pre-candidate":
-            self.note("pre-candidate")
-        self.role, self.votes = "pre-candidate", {self.node.node_id}
-        self.request_votes()
-
-    def become_candidate(self) -> None:
-        self.advance_term(self.term + 1)
-        self.role, self.votes = "candidate", {self.node.node_id}
-        self.voted_for = self.node.node_id
-        self.note("candidate")
-        self.reset_election_deadline()
-        self.request_votes()
-
-    def become_leader(self) -> None:
-        self.role, self.leader = "leader", self.node.node_id
-        self.note("leader")
-        self.reset_election_deadline()
-        if not self.cluster.id:  # the first leader names the cluster
-            self.cluster = ClusterId(1 + self.node.random.getrandbits(48))
-        # A no-op: committing it also commits all earlier entries (section 5.4.2).
-        self.log.append(Entry(self.term))
-        round_trip = ROUND_TRIP_FRACTION * self.election_timeout
-        self.leadership = Leadership(self.node.other_node_ids, self.log.last_index, round_trip)
-        self.forwarder.forward_again()
-
-    def request_votes(self) -> None:
-        """Asks all peers for their votes. A timer repeats this, since messages may be lost."""
-        if self.role in ("pre-candidate", "candidate") and self.may_campaign():
-            is_pre_vote = self.role == "pre-candidate"
-            last_log_term, last_log_index = self.log.position
-            for node_id in self.node.other_node_ids:
-                self.call(
-                    node_id,
-                    "request_vote",
-                    term=self.term + 1 if is_pre_vote else self.term,
-                    pre_vote=is_pre_vote,
-                    last_log_index=last_log_index,
-                    last_log_term=last_log_term,
-                )
-            self.count_votes()  # the node may be alone
-
-    def on_request_vote(self, src: str, body: Body) -> None:
-        if self.node.now() < max(self.sticky_until, self.lease_end()):
-            granted = False  # leader stickiness: the current leader is alive
-        elif body["pre_vote"]:
-            granted = body["term"] > self.term and self.is_up_to_date(body)  # changes no state
-        else:
-            granted = self.vote(src, body)
-        self.respond(src, body, pre_vote=body["pre_vote"], granted=granted)
-
-    def vote(self, src: str, body: Body) -> bool:
-        """Votes for a candidate if the rules of figure 2 allow it: at most once in a term."""
-        self.maybe_step_down(body["term"])
-        if body["term"] != self.term:
-            return False
-        granted = self.voted_for in (None, src) and self.is_up_to_date(body)
-        if granted and not self.voted_for:
-            self.voted_for = src
-            self.become_follower(f"voted for {src}")
-            self.reset_election_deadline()
-        return granted
-
-    def is_up_to_date(self, body: Body) -> bool:
-        """The election restriction: whether a candidate's log is as good as this one (5.4.1)."""
-        theirs = body["last_log_term"], body["last_log_index"]
-        return theirs >= max(self.log.position, self.catch_up_position)
-
-    def on_request_vote_res(self, src: str, body: Body) -> None:
-        self.maybe_step_down(body["term"])
-        echo = Echo(*body["echo"])
-        if self.role not in ("pre-candidate", "candidate") or echo.nonce != self.nonce:
-            return
-        self.measure_election_timeout(echo)
-        if body["pre_vote"]:
-            counts = self.role == "pre-candidate"
-        else:
-            counts = self.role == "candidate" and body["term"] == self.term
-        if body["granted"] and counts:
-            self.votes.add(src)
-            self.count_votes()
-
-    def count_votes(self) -> None:
-        if len(self.votes) >= self.majority:
-            if self.role == "pre-candidate":
-                self.become_candidate()
-            else:
-                self.become_leader()
-
-    # Replication (section 5.3)
-
-    def client_req(self, msg: Message) -> None:
-        """Takes a client's request. The forwarder brings it to `propose` on the leader."""
-        self.forwarder.add(parse_request(msg))
-
-    def propose(self, leadership: Leadership, requests: list[Request], is_confirmed: bool) -> None:
-        """Appends requests to the log. Reads skip the log, and wait for `serve_reads`.
-
-        `is_confirmed` means that a majority was still in this term after the requests were made.
-        """
-        # A new leader does not know how far the log is committed until its own no-op is.
-        read_index = max(self.commit_index, leadership.first_index)
-        round = 0 if is_confirmed else leadership.round  # round 0 is confirmed from the start
-        for request in requests:
-            if request.op["type"] == "read":
-                leadership.reads.append(Read(request, read_index, round))
-            else:
-                self.log.append(Entry(self.term, request))
-
-    def replicate_log(self, leadership: Leadership) -> None:
-        """Sends a message to each follower for which one is due, and ends the round."""
-        read_round = max((read.round for read in leadership.reads), default=0)
-        for node_id, follower in leadership.progress.items():
-            if self.is_message_due(follower, read_round):
-                follower.sent_round, follower.sent_at = leadership.round, self.node.now()
-                if follower.snapshot:
-                    self.snapshots.send_chunk(node_id, follower.snapshot)
-                else:
-                    self.send_append_entries(node_id, follower)
-        leadership.round += 1
-
-    def is_message_due(self, follower: Progress, read_round: int) -> bool:
-        """Whether to send a follower a heartbeat, new entries, or a round that a read needs."""
-        silence = self.node.now() - follower.sent_at
-        if silence >= HEARTBEAT_FRACTION * self.election_timeout:
-            return True
-        _, last_index = self.next_batch(follower)
-        has_news = last_index >= follower.unsent_index or read_round > follower.sent_round
-        if follower.snapshot or not has_news:
-            return False
-        has_replied = follower.acked_round >= follower.sent_round
-        return has_replied or silence >= BATCH_FRACTION * self.election_timeout
-
-    def next_batch(self, follower: Progress) -> tuple[int, int]:
-        """Returns the index before the entries of a follower's next message, and their last one."""
-        prev_index = max(follower.next_index - 1, self.log.base)
-        return prev_index, self.log.index_at_bytes(prev_index, MESSAGE_SIZE)
-
-    def send_append_entries(self, node_id: str, follower: Progress) -> None:
-        prev_index, last_index = self.next_batch(follower)
-        self.call(
-            node_id,
-            "append_entries",
-            prev_log_index=prev_index,
-            prev_log_term=self.log[prev_index].term,
-            entries=self.log.between(prev_index + 1, last_index),
-            leader_commit=self.commit_index,
-            election_timeout=self.election_timeout,
-            backlog=self.forwarder.backlog(),
-        )
-        follower.next_index = follower.unsent_index  # repeats the new entries once
-        follower.unsent_index = last_index + 1
-
-    def on_append_entries(self, src: str, body: Body) -> None:
-        """Takes the leader's entries if the entry before them matches (figure 2)."""
-        prev_index = body["prev_log_index"]
-        success = self.accept_leader(src, body) and (
-            prev_index <= self.commit_index  # committed, so the leader has the same (5.4.3)
-            or self.log.has(prev_index, body["prev_log_term"])
-        )
-        if success:
-            self.merge_entries(prev_index + 1, body["entries"])
-            match_index = prev_index + len(body["entries"])
-            self.commit_index = max(self.commit_index, min(body["leader_commit"], match_index))
-            self.forwarder.reported_backlog = body["backlog"]
-        else:
-            # In the paper, the leader now goes back one entry at a time. Committed entries are
-            # sure to match, so it can go straight to the last of those.
-            match_index = self.commit_index
-        self.respond(src, body, success=success, match_index=match_index)
-
-    def accept_leader(self, src: str, body: Body) -> bool:
-        """Follows the sender of a leader's message. Returns False if its term is over."""
-        self.maybe_step_down(body["term"])
-        if body["term"] < self.term:
-            return False
-        self.adopt_cluster_id(body)
-        if self.leader != src:
-            self.role, self.leader = "follower", src
-            self.note(f"follower of {src}")
-            self.forwarder.forward_again()
-        self.election_timeout = body["election_timeout"]
-        self.sticky_until = self.node.now() + self.election_timeout
-        self.reset_election_deadline()
-        return True
-
-    def merge_entries(self, first_index: int, entries: list[Any]) -> None:
-        """Adds entries. Only a conflict truncates the log, since the message may be an old one."""
-        for index, (term, _) in enumerate(entries, first_index):
-            if index > self.commit_index and not self.log.has(index, term):
-                self.log.truncate_after(index - 1)
-                for entry in entries[index - first_index :]:
-                    self.log.append(Entry.from_json(*entry))
-                return
-
-    def on_append_entries_res(self, src: str, body: Body) -> None:
-        """Advances a follower's indexes or, after a rejection, rewinds to its match index."""
-        follower = self.accept_reply(src, body)
-        if not follower or follower.snapshot:
-            return
-        # Even a rejection reports an index up to which the logs match.
-        follower.match_index = max(follower.match_index, body["match_index"])
-        if body["success"]:
-            follower.next_index = max(follower.next_index, follower.match_index + 1)
-        elif Echo(*body["echo"]).round > follower.rewound_round:
-            follower.rewind()
-            if follower.next_index <= self.log.base:  # the entries that it needs are gone
-                self.snapshots.start_sending(follower)
-
-    def accept_reply(self, src: str, body: Body) -> Progress | None:
-        """Notes that a follower still follows. Returns its progress; None for an obsolete reply."""
-        self.maybe_step_down(body["term"])
-        echo = Echo(*body["echo"])
-        if not self.leadership or echo.term != self.term:
-            return None
-        follower = self.leadership.progress[src]
-        if echo.round <= follower.reset_round:
-            return None
-        if echo.round > follower.acked_round:
-            was_confirmed = self.leadership.confirmed_round() >= echo.round
-            follower.acked_round, follower.acked_sent_at = echo.round, echo.sent_at
-            if not was_confirmed and self.leadership.confirmed_round() >= echo.round:
-                self.shorten_election_timeout(self.leadership, echo)
-        return follower
-
-    def advance_commit_index(self, leadership: Leadership) -> None:
-        """Commits the entries that a majority has, if the last is of this term (section 5.4.2)."""
-        last_index = self.log.last_index
-        index = leadership.reached_by_majority(last_index, lambda follower: follower.match_index)
-        if index > self.commit_index and self.log[index].term == self.term:
-            self.commit_index = index
-            self.cluster = ClusterId(self.cluster.id, is_committed=True)
-
-    def advance_state_machine(self) -> None:
-        """Applies committed entries. The leader that appended an entry replies to its client."""
-        deadline = self.node.now() + TIME_SLICE
-        for term, request in self.log.between(self.last_applied + 1, self.commit_index):
-            if self.node.now() > deadline:
-                self.continue_later()
-                break
-            self.last_applied += 1
-            if request:
-                res = self.sessions.apply_once(request, self.last_applied, self.apply)
-                if self.leadership and term == self.term:
-                    self.reply_to_client(request, res)
+        self.node.reply(msg, self.apply(parse_request(msg).op))
 
     def apply(self, op: Body) -> Body:
         """Applies an operation to the state machine, and returns the body of the reply."""
@@ -680,245 +107,1398 @@ class Raft(Server):
             self.state_machine, res = self.state_machine.apply(op)
             return res
 
-    def continue_later(self) -> None:
-        """Schedules an empty turn, whose `end_turn` continues the work. Messages go first."""
-        self.node.after(TIME_SLICE / 10, lambda: None)
 
-    # Reads (section 8)
+# ==================================================================================================
+# Part 2: Raft
+#
+# If every node executes the same commands in the same order, all reach the same state. Raft elects
+# a leader, which puts the commands in order by appending them to its log, and copies that log to
+# the others. Once a majority has an entry that the current leader itself appended, that entry and
+# all before it are *committed*: they can never be lost, and each node executes them.
+#
+# Leaders fail, so time is divided into numbered *terms*, each with at most one leader. Everything
+# rests on one fact: any two majorities have a node in common. That node votes only once in a term,
+# so a term cannot have two leaders. And it votes only for a log that is as up-to-date as its own,
+# so a later leader cannot lack a committed entry.
+#
+# A leader sends each follower a message several times in an *election timeout*, if only an empty
+# *heartbeat*. A follower that hears nothing for longer starts an election. Each waits a random
+# time between one and two timeouts, so that usually one campaigns before the others do.
+#
+# A node must not forget what it has promised. So it works in *turns*: it handles the messages that
+# have arrived, saves its state, and only then lets its own messages out (`Raft.end_turn`).
+#
+# An election:
+#   1. A follower's election timer expires.                       Follower.on_timeout
+#   2. It asks the others whether they would vote for it.         Raft.become_pre_candidate
+#   3. If a majority would, it starts a new term,                 Raft.become_candidate
+#      and asks for their votes.                                  Candidate.request_votes
+#   4. Each grants its vote, or refuses.                          Raft.on_request_vote
+#   5. With the votes of a majority, it leads.                    Candidate.count_votes
+#
+# A command, here as entry 5 of the leader n0:
+#   1. n0 appends it to its log.                                  Leader.propose
+#   2. n0 sends n1 and n2 "after entry 4 comes entry 5".          Leader.send_entries
+#   3. n1 has the same entry 4, so it appends entry 5.            Follower.accept_entries
+#   4. n0 gets the reply, and sets n1's match_index to 5.         Leader.on_entries_reply
+#   5. n0 and n1 are a majority, so n0's commit_index becomes 5.  Leader.advance_commit_index
+#   6. n0 executes the command. So do n1 and n2, once a later     Raft.apply_committed_entries
+#      message has brought them that commit index.
+# ==================================================================================================
 
-    def serve_reads(self, leadership: Leadership) -> None:
-        """Serves each read once a majority has confirmed this leader (ReadIndex, thesis 6.4)."""
-        has_lease = self.lease_reads and self.node.now() < self.lease_end()
-        confirmed_round = math.inf if has_lease else leadership.confirmed_round()
-        deadline, waiting = self.node.now() + TIME_SLICE, []
-        for read in leadership.reads:
-            is_ready = read.round <= confirmed_round and read.read_index <= self.last_applied
-            if is_ready and self.node.now() <= deadline:
-                self.reply_to_client(read.request, self.apply(read.request.op))
+
+def majority(node_count: int) -> int:
+    """Returns the size of the smallest majority."""
+    return node_count // 2 + 1
+
+
+NO_OP = ""  # the command with which a leader begins its term
+
+
+class Entry(NamedTuple):
+    """A log entry: a command, and the term of the leader that appended it."""
+
+    term: int
+    command: str
+
+
+class Position(NamedTuple):
+    """Identifies an entry.
+
+    Of two logs, the one whose last position is greater is *more up-to-date*. Positions compare as
+    tuples: a later term wins, and within a term, the longer log (section 5.4.1).
+    """
+
+    term: int
+    log_index: int
+
+
+class Snapshot(NamedTuple):
+    """The state that results from all entries up to `last`, serialized in chunks (section 7)."""
+
+    last: Position
+    chunks: tuple[str, ...]
+
+
+INITIAL_SNAPSHOT = Snapshot(Position(0, 0), ())
+
+
+class Log:
+    """A sequence of entries, whose beginning may have been replaced by a snapshot.
+
+        index      1     2     3     4     5
+        term       1     1     1     3     3
+        command  no-op  x=1   y=2  no-op  x=3
+
+    Here term 2 had no leader, or its leader's entries were lost. If two logs have an entry with the
+    same index and term, they are equal up to that entry (Log Matching, section 5.3).
+
+    Invariant: base <= snapshot.last.log_index <= last_index.
+    """
+
+    def __init__(self, snapshot: Snapshot = INITIAL_SNAPSHOT) -> None:
+        self.snapshot = snapshot  # the latest
+        self.base = snapshot.last.log_index  # the entries up to this index are discarded
+        self.entries = [Entry(snapshot.last.term, NO_OP)]  # [0] keeps the term at `base`
+        self.saved_index = self.base  # up to this index, storage has the same entries
+
+    @property
+    def last_index(self) -> int:
+        return self.base + len(self.entries) - 1
+
+    @property
+    def last(self) -> Position:
+        return Position(self.entries[-1].term, self.last_index)
+
+    def __getitem__(self, index: int) -> Entry:
+        assert index >= self.base, f"entry {index} is discarded"
+        return self.entries[index - self.base]
+
+    def after(self, index: int, max_size: float = math.inf) -> list[Entry]:
+        """Returns the entries after an index, until their commands have `max_size` characters."""
+        entries, size = [], 0
+        while index < self.last_index and size < max_size:
+            index += 1
+            entries.append(self[index])
+            size += len(self[index].command)
+        return entries
+
+    def append(self, entry: Entry) -> None:
+        self.entries.append(entry)
+
+    def replace_after(self, index: int, entries: list[Entry]) -> None:
+        """Deletes any entries after an index, and appends these."""
+        assert self.snapshot.last.log_index <= index <= self.last_index, (
+            f"cannot truncate at {index}"
+        )
+        self.entries[index - self.base + 1 :] = entries
+        self.saved_index = min(self.saved_index, index)
+
+    def compact(self, snapshot: Snapshot, base: int) -> None:
+        """Adopts a later snapshot of this log, and discards the entries up to `base`."""
+        assert self.base <= base <= snapshot.last.log_index <= self.last_index
+        del self.entries[: base - self.base]
+        self.snapshot, self.base = snapshot, base
+
+    def mark_saved(self) -> None:
+        self.saved_index = self.last_index
+
+
+class RequestVote(NamedTuple):
+    """A candidate's request (figure 2). The reply is {"term": 3, "vote_granted": true}."""
+
+    term: int
+    last_log_term: int  # the position at which the candidate's log ends
+    last_log_index: int
+    pre_vote: bool  # if true, it only asks whether it would get the vote; see `Candidate`
+
+    @property
+    def last(self) -> Position:
+        return Position(self.last_log_term, self.last_log_index)
+
+
+class AppendEntries(NamedTuple):
+    """A leader's request (figure 2). Without entries, it is a *heartbeat*.
+
+    The reply is {"term": 3, "success": true}, or {"term": 3, "success": false, "next_index": 7}.
+    """
+
+    term: int
+    prev_log_term: int  # the position just before the entries
+    prev_log_index: int
+    entries: list[Entry]
+    leader_commit: int  # the leader's commit index
+    election_timeout: float  # in seconds; the leader measures it for all nodes
+
+
+OnReply = Callable[[Body], None]
+
+
+class HardState(NamedTuple):
+    """What a node must remember across a restart, other than its log."""
+
+    # Figure 2
+    term: int  # the latest term that the node has seen
+    voted_for: str | None  # the candidate that got its vote in that term
+
+    # The paper assumes that a disk is never lost or swapped. Part 4 does not, and needs these:
+    cluster_id: int  # sent with each request, so that a node of another cluster can be refused
+    vote_floor: Position | None = None  # set while the node rebuilds a lost log; see `Recovery`
+
+
+class StateMachine(Protocol):
+    """What Raft replicates. It must be deterministic."""
+
+    def execute(self, index: int, command: str) -> None:
+        """Executes the command of a committed entry."""
+
+    def snapshot(self) -> Iterator[str]:
+        """Returns the present state as one or more chunks. Later commands do not affect them."""
+
+    def restore(self, chunks: Iterable[str]) -> Iterator[None]:
+        """Reads a snapshot, yielding after each chunk, and then replaces the state with it."""
+
+
+class Storage:
+    """Where a node keeps its hard state and its log. This base class keeps nothing."""
+
+    def load(self) -> tuple[HardState, Log] | None:
+        """Returns what was last saved, if anything."""
+        return None
+
+    def save(self, state: HardState, log: Log) -> None:
+        """Makes the state and the log durable. A new snapshot's chunks must have been added."""
+
+    def add_chunk(self, number: int, chunk: str) -> None:
+        """Stores a chunk of the next snapshot. Number 0 starts that snapshot afresh."""
+
+
+class Raft:
+    """One node's part in the consensus: the state and the rules of figure 2 for all servers.
+
+    The rules for a `Follower`, a `Candidate` and a `Leader` are in those classes. A node has one
+    role at a time, and the state of a role disappears with it. Only `Raft` assigns its own fields.
+
+                    timeout                     a majority                 a majority
+        Follower ───────────▶ pre-candidate ──────────────────▶ candidate ────────────▶ Leader
+                                    ▲          would vote           │         votes        │
+                                    └─────────── timeout ───────────┴──────────────────────┘
+
+    Any node becomes a follower when it sees a later term, or hears from the leader of its own.
+
+    Handlers may send at once, because node.py holds their messages back until `end_turn` has saved
+    the state. Every role has a `leader` (None if unknown), `has_live_leader` and `on_timeout`.
+
+    Invariants: the term never decreases; last_applied <= commit_index <= log.last_index; and a
+    committed entry is never truncated.
+    """
+
+    def __init__(
+        self, node: Node, state_machine: StateMachine, storage: Storage, state: HardState, log: Log
+    ) -> None:
+        self.node, self.state_machine, self.storage = node, state_machine, storage
+        self.majority = majority(len(node.node_ids))
+
+        # Persistent state
+        self.term, self.voted_for, self.cluster_id, self.vote_floor = state
+        self.log = log
+
+        # Volatile state
+        self.commit_index = log.snapshot.last.log_index  # the last entry known to be committed
+        self.last_applied = 0  # the last entry that the state machine has executed
+        self.role: Follower | Candidate | Leader = Follower(self, leader=None)
+
+        self.timer = ElectionTimer(node)
+        self.snapshotter = Snapshotter(self)
+
+    def start(self) -> None:
+        """Joins the cluster. From now on, the owner calls `on_request` and `end_turn`."""
+        self.save()
+        self.node.every(TICK, self.tick)
+
+    def tick(self) -> None:
+        """Checks the election timer. The `end_turn` that follows sends any heartbeats."""
+        if self.timer.has_expired():
+            self.timer.reset()
+            self.role.on_timeout()
+
+    def end_turn(self) -> None:
+        """Does the work that follows from this turn's messages, and saves the state.
+
+        Replies may have committed entries, which can then be applied, which a read may wait for.
+        Nothing is sent before the save, so a leader may count its own unsaved entries as stored.
+        """
+        if isinstance(self.role, Leader):
+            self.role.advance_commit_index()
+        self.apply_committed_entries()
+        if isinstance(self.role, Leader):
+            self.role.serve_reads()
+            self.role.replicate()
+        self.snapshotter.step()
+        self.clear_vote_floor()
+        self.save()
+
+    def save(self) -> None:
+        state = HardState(self.term, self.voted_for, self.cluster_id, self.vote_floor)
+        self.storage.save(state, self.log)
+        self.log.mark_saved()
+
+    # Terms and roles (sections 5.1 and 5.2)
+
+    def observe_term(self, term: int) -> None:
+        """Becomes a follower if another node is in a later term."""
+        if term > self.term:
+            self.term, self.voted_for = term, None
+            self.become_follower("saw a later term")
+
+    def become_follower(self, reason: str) -> None:
+        """Becomes a follower that knows no leader."""
+        self.role = Follower(self, leader=None)
+        self.note(f"follower, {reason}")
+
+    def follow(self, leader: str, election_timeout: float) -> Follower:
+        """Accepts the leader of the current term, and postpones the next election."""
+        if not (isinstance(self.role, Follower) and self.role.leader == leader):
+            self.role = Follower(self, leader)
+            self.note(f"follower of {leader}")
+        self.timer.on_leader(election_timeout)
+        return self.role
+
+    def become_pre_candidate(self) -> None:
+        """Asks the peers whether they would vote for this node in the next term."""
+        if not (isinstance(self.role, Candidate) and self.role.is_pre_vote):
+            self.note("pre-candidate")
+        self.role = Candidate(self, is_pre_vote=True)
+        self.role.request_votes()
+
+    def become_candidate(self) -> None:
+        """Starts the next term, votes for itself, and asks the peers for their votes."""
+        self.term, self.voted_for = self.term + 1, self.node.node_id
+        self.role = Candidate(self, is_pre_vote=False)
+        self.note("candidate")
+        self.timer.reset()
+        self.role.request_votes()
+
+    def become_leader(self) -> None:
+        """Takes over, and appends a no-op: committing that commits all earlier entries."""
+        self.role = Leader(self, no_op_index=self.log.last_index + 1)
+        self.note("leader")
+        self.timer.reset()
+        self.append(NO_OP)
+
+    # Voting (sections 5.2 and 5.4.1)
+
+    def on_request_vote(self, candidate: str, request: RequestVote) -> Body:
+        """Answers `Candidate.request_votes`. One candidate in a term gets the vote, however often
+        it asks.
+        """
+        self.observe_term(request.term)
+        granted = (
+            request.term == self.term
+            and self.voted_for in (None, candidate)
+            and self.is_up_to_date(request.last)
+            and self.reaches_vote_floor(request.last)
+        )
+        if granted:
+            self.voted_for = candidate  # saved before the reply leaves
+            self.timer.reset()
+            if self.role.leader is None:  # it ends any campaign of its own
+                self.become_follower(f"voted for {candidate}")
+        return {"vote_granted": granted}
+
+    def on_pre_vote(self, request: RequestVote) -> Body:
+        """Says whether it would vote. That is not binding, so nothing changes (thesis 9.6)."""
+        granted = (
+            request.term > self.term
+            and not self.role.has_live_leader()
+            and self.is_up_to_date(request.last)
+            and self.reaches_vote_floor(request.last)
+        )
+        return {"vote_granted": granted}
+
+    def is_up_to_date(self, last: Position) -> bool:
+        """The election restriction: whether a log that ends at `last` is as good as this node's."""
+        return last >= self.log.last
+
+    def reaches_vote_floor(self, last: Position) -> bool:
+        """The same restriction for a node that has lost its log: it votes as if it still had it."""
+        return self.vote_floor is None or last >= self.vote_floor
+
+    def has_caught_up(self) -> bool:
+        """False while a node that has lost its log could not vote even for itself."""
+        return self.reaches_vote_floor(self.log.last)
+
+    def clear_vote_floor(self) -> None:
+        """Once the node has caught up, its own log speaks for it again."""
+        if self.has_caught_up():
+            self.vote_floor = None
+
+    # The log and the state machine (section 5.3)
+
+    def on_append_entries(self, leader: str, request: AppendEntries) -> Body:
+        """Answers `Leader.send_entries`. Unless the sender's term is over, the node follows it."""
+        self.observe_term(request.term)
+        if request.term < self.term:  # the reply's term will make the sender step down
+            return {"success": False, "next_index": self.log.last_index + 1}
+        return self.follow(leader, request.election_timeout).accept_entries(request)
+
+    def matches_leader_at(self, term: int, index: int) -> bool:
+        """Whether this node has the leader's entry at a position, and so all before it too."""
+        if index <= self.commit_index:
+            return True  # every leader has the committed entries (section 5.4.3)
+        return index <= self.log.last_index and self.log[index].term == term
+
+    def append(self, command: str) -> None:
+        self.log.append(Entry(self.term, command))
+
+    def replace_entries_after(self, index: int, entries: list[Entry]) -> None:
+        assert index >= self.commit_index, f"entry {index + 1} is committed"
+        self.log.replace_after(index, entries)
+
+    def commit(self, index: int) -> None:
+        self.commit_index = max(self.commit_index, index)
+
+    def apply_committed_entries(self) -> None:
+        """Executes the committed commands, in order."""
+        if self.last_applied < self.log.base:
+            return  # the state machine must first be restored from the snapshot
+        time_slice = TimeSlice(self.node)
+        while self.last_applied < self.commit_index and time_slice.has_time_left():
+            self.last_applied += 1
+            command = self.log[self.last_applied].command
+            if command != NO_OP:
+                self.state_machine.execute(self.last_applied, command)
+                self.snapshotter.on_applied(command)
+        self.snapshotter.on_time_spent(time_slice.elapsed())
+
+    # Snapshots (section 7); see `Snapshotter`
+
+    def on_install_snapshot(self, leader: str, request: InstallSnapshot) -> Body:
+        self.observe_term(request.term)
+        if request.term < self.term:
+            return {"done": False, "next_chunk": 0}
+        self.follow(leader, request.election_timeout)
+        return self.snapshotter.accept_chunk(request)
+
+    def on_snapshot_installed(self, snapshot: Snapshot) -> None:
+        """Replaces the log with a leader's snapshot, which holds only committed entries."""
+        self.log, self.commit_index = Log(snapshot), snapshot.last.log_index
+        self.note(f"installed a snapshot up to index {self.commit_index}")
+
+    def on_snapshot_restored(self, snapshot: Snapshot) -> None:
+        self.last_applied = snapshot.last.log_index
+
+    # Messages. Every request and every reply carries a term (section 5.1).
+
+    def rpc(self, peer: str, type: str, request: PeerRequest, on_reply: OnReply) -> None:
+        """Sends a request for the current role, and passes that role the body of the reply.
+
+        If the role has ended by then, as it does with its term, the reply is dropped. Otherwise a
+        late vote could count in another election, or elect a leader again that has stepped down.
+        """
+        role, sent_at = self.role, self.node.now()
+
+        def receive(reply: Message) -> None:
+            if reply["body"]["type"] == "error":
+                return  # the peer has not started yet, or belongs to another cluster
+            self.observe_term(reply["body"]["term"])
+            if self.role is role:
+                on_reply(reply["body"])
             else:
-                waiting.append(read)
-        leadership.reads = waiting
-        if self.node.now() > deadline:
-            self.continue_later()
+                self.timer.on_late_reply(sent_at, was_leader=isinstance(role, Leader))
 
-    def lease_end(self) -> float:
-        """Returns until when no other leader can be elected; -inf on a node that does not lead.
+        body = {"type": type, **request._asdict(), "cluster_id": self.cluster_id}
+        self.node.rpc(peer, body, receive, timeout=MAX_TIMEOUT)
 
-        A follower votes for nobody, not even itself, for one election timeout after it hears from
-        its leader, and a majority has heard from this one since `confirmed_at`. That holds only if
-        all clocks run at about the same speed, so no read depends on it without --lease-reads
-        (thesis 6.4.1).
-        """
-        if not self.leadership:
-            return -math.inf
-        return self.leadership.confirmed_at() + LEASE_FRACTION * self.election_timeout
-
-    # The election timeout must be longer than a round trip (section 5.6), and Maelstrom's latency
-    # is not known in advance. A candidate measures it, and as leader sends it to its followers.
-
-    def measure_election_timeout(self, echo: Echo) -> None:
-        """Sets a candidate's timeout from the round trip of a vote, and rescales its deadline."""
-        now = self.node.now()
-        if now < self.election_deadline:  # otherwise this node was suspended in between
-            timeout = min(max(MIN_TIMEOUT, (now - echo.sent_at) / ROUND_TRIP_FRACTION), MAX_TIMEOUT)
-            remaining = (self.election_deadline - now) * timeout / self.election_timeout
-            self.election_timeout, self.election_deadline = timeout, now + remaining
-
-    def shorten_election_timeout(self, leadership: Leadership, echo: Echo) -> None:
-        """Halves a leader's timeout if a majority replies quickly.
-
-        It must never grow during a term: the lease would outlast the followers' stickiness.
-        """
-        leadership.round_trip += (self.node.now() - echo.sent_at - leadership.round_trip) / 8
-        needed = max(MIN_TIMEOUT, leadership.round_trip / ROUND_TRIP_FRACTION)
-        if self.election_timeout / 2 > needed:
-            self.election_timeout /= 2
-
-    # Messages
-
-    def on_peer(self, type: str, handler: Callable[[str, Body], None]) -> None:
-        """Registers handler(src, body) for a message that only this cluster's nodes may send."""
-
-        def receive(msg: Message) -> None:
-            src, body = msg["src"], msg["body"]
-            if src not in self.node.other_node_ids:
-                raise RPCError.not_supported(f"only servers may send {type}")
-            if self.cluster.rejects(body):
-                self.on_other_cluster(src, body)
-            elif not self.recovery or self.recovery.admits(src, body):
-                handler(src, body)
-
-        self.node.on(type, receive)
-
-    def send(self, dest: str, type: str, /, **fields: Any) -> None:
-        """Sends a message to another node. It has this node's term, unless `fields` has another."""
-        self.node.send(dest, {"type": type, "term": self.term, "cluster": self.cluster, **fields})
-
-    def call(self, dest: str, type: str, /, **fields: Any) -> None:
-        """Sends a request, which the peer answers with `respond`."""
-        round = self.leadership.round if self.leadership else 0
-        self.send(dest, type, **fields, echo=Echo(self.nonce, self.term, round, self.node.now()))
-
-    def respond(self, dest: str, request: Body, /, **fields: Any) -> None:
-        self.send(dest, f"{request['type']}_res", **fields, echo=request["echo"])
-
-    def reply_to_client(self, request: Request, res: Body) -> None:
-        self.node.send(request.client, {**res, "in_reply_to": request.op["msg_id"]})
+    def on_request(self, msg: Message) -> None:
+        """Passes a peer's request to its handler, and sends the reply."""
+        peer, body = msg["src"], msg["body"]
+        match body["type"]:
+            case "request_vote" if body["pre_vote"]:
+                reply = self.on_pre_vote(from_body(RequestVote, body))
+            case "request_vote":
+                reply = self.on_request_vote(peer, from_body(RequestVote, body))
+            case "append_entries":
+                reply = self.on_append_entries(peer, from_body(AppendEntries, body))
+            case "install_snapshot":
+                reply = self.on_install_snapshot(peer, from_body(InstallSnapshot, body))
+        self.node.reply(msg, {"type": f"{body['type']}_res", "term": self.term, **reply})
 
     def note(self, text: str) -> None:
+        """Writes a line to stderr."""
         self.node.log(f"{self.node.node_id} term {self.term}: {text}")
 
-    # Restarts, and nodes that have lost their state; see `Recovery` and `ClusterId`
 
-    def load(self) -> None:
-        """Starts with the stored state, or without any if that is missing or damaged."""
-        if not self.storage:
-            self.start(HardState(), Log(), IncomingSnapshot())
-            self.note("state is in memory only; use --data-dir to keep it across restarts")
+# How many entries a leader goes back after a conflict. In the paper it is one, which costs a round
+# trip for each. Going back to the start of the conflicting term could resend most of the log.
+BACKTRACK_STEP = 32
+
+
+class Follower:
+    """A node that copies the leader's log, and campaigns if the leader falls silent.
+
+    A follower's log may be short, or end in entries of a deposed leader that were never committed:
+
+        index          1   2   3   4   5
+        leader         1   1   3   3   3        (the terms of the entries)
+        follower       1   1   2   2
+
+    This follower rejects entry 5, because the entry before it should have term 3. The leader goes
+    back until the logs match, and the follower then replaces its entries from index 3 on.
+    """
+
+    def __init__(self, raft: Raft, leader: str | None) -> None:
+        self.raft = raft
+        self.leader = leader  # None until the node has heard from this term's leader
+
+    def accept_entries(self, request: AppendEntries) -> Body:
+        """Steps 2 to 5 of AppendEntries in figure 2. `Raft` has checked the term (step 1)."""
+        raft, prev_index = self.raft, request.prev_log_index
+        entries = [Entry(*fields) for fields in request.entries]  # JSON has made them lists
+
+        # 2. The entry before the new ones must match.
+        if not raft.matches_leader_at(request.prev_log_term, prev_index):
+            return {"success": False, "next_index": self.suggest_next_index(prev_index)}
+
+        # 3 and 4. Replace the log from the first entry that is missing or conflicts. Without a
+        # conflict, nothing may be deleted: a delayed message can end before entries that this node
+        # has acknowledged since.
+        for offset, entry in enumerate(entries):
+            if not raft.matches_leader_at(entry.term, prev_index + offset + 1):
+                raft.replace_entries_after(prev_index + offset, entries[offset:])
+                break
+
+        # 5. Commit only up to the end of this message. Later entries may differ from the leader's.
+        raft.commit(min(request.leader_commit, prev_index + len(entries)))
+        return {"success": True}
+
+    def suggest_next_index(self, prev_index: int) -> int:
+        """Returns where the leader should continue, given that `prev_index` did not match."""
+        if prev_index > self.raft.log.last_index:
+            return self.raft.log.last_index + 1
+        return max(prev_index - BACKTRACK_STEP, self.raft.commit_index) + 1
+
+    def has_live_leader(self) -> bool:
+        """Leader stickiness: a node that hears from its leader helps nobody to depose it."""
+        return self.leader is not None and self.raft.timer.was_reset_recently()
+
+    def on_timeout(self) -> None:
+        if self.raft.has_caught_up():
+            self.raft.become_pre_candidate()
+        elif self.leader:
+            self.raft.become_follower("lost its leader before it had caught up")
+
+
+class Candidate:
+    """One campaign for the votes of a majority (section 5.2).
+
+    An election takes two campaigns. In the first, the node only asks whether it could win, without
+    starting a term (Pre-Vote, thesis 9.6). Otherwise a node that is cut off would start term after
+    term, and depose a working leader when it returns.
+
+    Invariant: `votes` holds only replies to this campaign's own requests.
+    """
+
+    leader = None
+
+    def __init__(self, raft: Raft, is_pre_vote: bool) -> None:
+        self.raft, self.is_pre_vote = raft, is_pre_vote
+        self.votes = {raft.node.node_id}
+
+    def request_votes(self) -> None:
+        """Asks each peer that has not voted yet, again and again until the campaign is over."""
+        raft, node = self.raft, self.raft.node
+        if raft.role is not self:
             return
-        try:
-            self.start(*self.storage.open(self.node.node_id, self.node.node_ids))
-        except DamageError as error:
-            problem = f"{self.storage.path} is damaged: {error}"
-            if not self.node.other_node_ids:
-                hint = "Restore its folder from a backup, or start with an empty --data-dir."
-                raise SystemExit(f"{problem}. There is no peer to recover from. {hint}") from None
-            self.discard_state(problem)
-        self.note(f"state is stored in {self.storage.path}")
+        request = RequestVote(
+            term=raft.term + 1 if self.is_pre_vote else raft.term,
+            last_log_term=raft.log.last.term,
+            last_log_index=raft.log.last_index,
+            pre_vote=self.is_pre_vote,
+        )
+        for peer in node.other_node_ids:
+            if peer not in self.votes:
+                raft.rpc(peer, "request_vote", request, partial(self.on_vote, peer, node.now()))
+        node.after(VOTE_RETRY_INTERVAL, self.request_votes)
+        self.count_votes()  # the node may be alone
 
-    def hard_state(self) -> HardState:
-        return HardState(
-            term=self.term,
-            voted_for=self.voted_for,
-            election_timeout=self.election_timeout,
-            cluster=self.cluster,
-            has_lost_state=bool(self.recovery and self.recovery.has_lost_state),
-            catch_up_position=self.catch_up_position,
+    def on_vote(self, peer: str, sent_at: float, reply: Body) -> None:
+        self.raft.timer.on_vote(sent_at, self.is_pre_vote)
+        if reply["vote_granted"]:
+            self.votes.add(peer)
+            self.count_votes()
+
+    def count_votes(self) -> None:
+        if len(self.votes) >= self.raft.majority:
+            if self.is_pre_vote:
+                self.raft.become_candidate()
+            else:
+                self.raft.become_leader()
+
+    def has_live_leader(self) -> bool:
+        return False
+
+    def on_timeout(self) -> None:
+        self.raft.become_pre_candidate()
+
+
+MESSAGE_SIZE = 250_000  # characters of commands in one message
+
+
+@dataclass
+class Progress:
+    """What a leader knows about one follower."""
+
+    peer: str
+    pacer: Pacer  # decides when to send to the follower
+    next_index: int  # the next message starts here: at first a guess, which replies correct
+    match_index: int = 0  # up to this index, the follower's log is known to equal the leader's
+    acked_round: int = 0  # the latest round from which the follower has answered a message
+    transfer: Transfer | None = None  # the snapshot that it is being sent in place of entries
+
+    def advance(self, index: int) -> None:
+        """Notes that the follower has the entries up to an index. Replies may be out of order."""
+        self.match_index = max(self.match_index, index)
+        self.next_index = max(self.next_index, index + 1)
+
+
+class Read(NamedTuple):
+    """A read that waits at the leader."""
+
+    round: int  # the round in which it arrived
+    read_index: int  # it must see the entries up to this index
+    serve: Action
+
+
+class Leader:
+    """A node that appends commands to its log, replicates them, and serves reads.
+
+    The leader sends each follower its log from `next_index` on, and moves that index only when the
+    follower replies. So if a message or its reply is lost, a later message repeats the entries.
+
+    Each of the leader's turns is a numbered *round*. A reply to a message of round 7 proves that
+    the follower was still in this term after round 7 began. Reads rely on that, and on no clock.
+
+    Invariants: a leader only appends to its log, and that log has every committed entry.
+    """
+
+    def __init__(self, raft: Raft, no_op_index: int) -> None:
+        self.raft, self.leader = raft, raft.node.node_id
+        self.no_op_index = no_op_index  # of the first entry of this term
+        self.progress = {peer: self.new_progress(peer) for peer in raft.node.other_node_ids}
+        self.round = 1
+        self.unconfirmed_reads: deque[Read] = deque()
+        self.confirmed_reads: deque[Read] = deque()
+
+    def new_progress(self, peer: str) -> Progress:
+        """Guesses that a follower has the whole log, but counts on none of it."""
+        return Progress(peer, Pacer(self.raft), next_index=self.raft.log.last_index + 1)
+
+    # Replication (section 5.3)
+
+    def propose(self, command: str) -> None:
+        """Appends a command. Every node will execute it, unless this leader is deposed first."""
+        self.raft.append(command)
+
+    def replicate(self) -> None:
+        """Sends each follower the entries that it lacks, or else a heartbeat, and ends the round.
+
+        It would be correct to do that in every turn, but wasteful. The pacer holds a message back
+        if it has no news and no heartbeat is due, or if the follower is busy with an earlier one.
+        """
+        for progress in self.progress.values():
+            match progress.pacer.claim_message(self, progress):
+                case Due.DATA if progress.transfer:
+                    self.send_chunk(progress, progress.transfer)
+                case Due.DATA:
+                    self.send_entries(progress, max_size=MESSAGE_SIZE)
+                case Due.ONLY_HEARTBEAT:
+                    self.send_entries(progress, max_size=0)
+        self.round += 1
+
+    def send_entries(self, progress: Progress, max_size: int) -> None:
+        raft, prev_index = self.raft, self.prev_index(progress)
+        request = AppendEntries(
+            term=raft.term,
+            prev_log_term=raft.log[prev_index].term,
+            prev_log_index=prev_index,
+            entries=raft.log.after(prev_index, max_size),
+            leader_commit=raft.commit_index,
+            election_timeout=raft.timer.timeout,
+        )
+        on_reply = partial(self.on_entries_reply, progress, prev_index, len(request.entries))
+        self.rpc(progress, "append_entries", request, on_reply)
+
+    def prev_index(self, progress: Progress) -> int:
+        """Returns the index before a follower's next entries, as far as the log reaches back."""
+        return max(progress.next_index - 1, self.raft.log.base)
+
+    def on_entries_reply(
+        self, progress: Progress, prev_index: int, count: int, reply: Body
+    ) -> None:
+        """Moves forward after a success, and back after a rejection.
+
+        `prev_index` and `count` describe the request, since the log may have grown in the meantime.
+        A rejection at `match_index` itself is believed: at worst, that resends some entries.
+        """
+        if reply["success"]:
+            progress.advance(prev_index + count)
+        elif prev_index < progress.match_index:
+            pass  # a delayed rejection: the follower has acknowledged later entries since
+        elif prev_index > self.raft.log.base:
+            progress.next_index = min(progress.next_index, reply["next_index"])
+        elif not progress.transfer:  # the log reaches no further back, but the snapshot does
+            progress.transfer = Transfer(self.raft.log.snapshot)
+
+    # Commitment (section 5.4.2)
+
+    def advance_commit_index(self) -> None:
+        """Commits the last entry that a majority has, and with it all earlier ones.
+
+        That entry must be from this term. Here is why, in a short form of figure 8:
+
+            index   1   2   3
+            n0      1   2   4     n0 leads term 4, and has copied its old entry of term 2 to n1.
+            n1      1   2         A majority has that entry. But n2, which led term 3, is more
+            n2      1   3         up-to-date than n1, so it can win n1's vote and overwrite it.
+
+        Once n1 has an entry of term 4, it refuses n2, and the entries up to that one are safe.
+        """
+        raft, log = self.raft, self.raft.log
+        match_indexes = [progress.match_index for progress in self.progress.values()]
+        index = self.reached_by_majority([log.last_index, *match_indexes])
+        if index > raft.commit_index and log[index].term == raft.term:
+            raft.commit(index)
+
+    def reached_by_majority(self, values: list[int]) -> int:
+        """Given a value for each node, returns the highest that a majority has reached."""
+        return sorted(values)[-self.raft.majority]
+
+    def forget(self, peer: str) -> None:
+        """Voids the acknowledgements of a follower that has lost its log (see `Recovery`).
+
+        Replies that are still in flight will update the old `Progress`, and so count for nothing.
+        """
+        self.progress[peer] = self.new_progress(peer)
+
+    # Confirming the leadership
+
+    def rpc(self, progress: Progress, type: str, request: PeerRequest, on_reply: OnReply) -> None:
+        """Sends a request to a follower. Any reply acknowledges this round, even a rejection."""
+        round, sent_at = self.round, self.raft.node.now()
+
+        def receive(reply: Body) -> None:
+            self.acknowledge(progress, round, sent_at)
+            on_reply(reply)
+
+        self.raft.rpc(progress.peer, type, request, receive)
+
+    def acknowledge(self, progress: Progress, round: int, sent_at: float) -> None:
+        """Notes a reply. If that confirms a new round, the leader's election timer starts over."""
+        confirmed_before = self.confirmed_round()
+        progress.acked_round = max(progress.acked_round, round)
+        progress.pacer.on_reply()
+        if self.confirmed_round() > confirmed_before:
+            self.raft.timer.on_majority(sent_at)
+
+    def confirmed_round(self) -> int:
+        """Returns the latest round in which a majority is known to have followed this leader."""
+        acked_rounds = [progress.acked_round for progress in self.progress.values()]
+        return self.reached_by_majority([self.round, *acked_rounds])
+
+    def on_timeout(self) -> None:
+        """Steps down, since no majority has replied for a timeout (CheckQuorum, thesis 6.2)."""
+        if self.progress:  # a node that is alone needs no replies
+            self.raft.become_follower("lost its majority")
+            self.raft.become_pre_candidate()
+
+    def has_live_leader(self) -> bool:
+        return True
+
+    # Reads (section 8; ReadIndex, thesis 6.4)
+
+    def read(self, serve: Action) -> None:
+        """Calls serve() once the state machine has every entry that is committed by now.
+
+        A read changes nothing, so it needs no entry. But suppose that this leader is cut off, the
+        others elect a new one, and a client writes x=2 there. A read of x here would still find 1.
+        So a majority must first confirm the current round, which they would not do in that case.
+        """
+        self.unconfirmed_reads.append(Read(self.round, self.read_index(), serve))
+
+    def read_index(self) -> int:
+        """A new leader does not know how far the log is committed until its no-op is."""
+        return max(self.raft.commit_index, self.no_op_index)
+
+    def serve_reads(self) -> None:
+        unconfirmed, confirmed = self.unconfirmed_reads, self.confirmed_reads
+        confirmed_round, last_applied = self.confirmed_round(), self.raft.last_applied
+        while unconfirmed and unconfirmed[0].round <= confirmed_round:
+            confirmed.append(unconfirmed.popleft())
+        time_slice = TimeSlice(self.raft.node)
+        while confirmed and confirmed[0].read_index <= last_applied and time_slice.has_time_left():
+            confirmed.popleft().serve()
+
+    def read_for_follower(self, serve: Action, follower_term: int) -> None:
+        """Like `read`, with a shortcut for a read that a follower has passed on.
+
+        With up to three nodes, that follower and the leader are a majority. If both were in this
+        term after the read began, it is confirmed already, which saves a round trip.
+        """
+        if follower_term == self.raft.term and self.raft.majority <= 2:
+            self.confirmed_reads.append(Read(self.round, self.read_index(), serve))
+        else:
+            self.read(serve)
+
+    def backlog(self) -> int:
+        """Returns how many of this term's entries and reads are waiting."""
+        entries = self.raft.log.last_index - max(self.raft.last_applied, self.no_op_index - 1)
+        return entries + len(self.unconfirmed_reads) + len(self.confirmed_reads)
+
+    # Sending a snapshot (section 7)
+
+    def send_chunk(self, progress: Progress, transfer: Transfer) -> None:
+        request = transfer.request(self.raft.term, self.raft.timer.timeout)
+        on_reply = partial(self.on_chunk_reply, progress, transfer)
+        self.rpc(progress, "install_snapshot", request, on_reply)
+
+    def on_chunk_reply(self, progress: Progress, transfer: Transfer, reply: Body) -> None:
+        if not reply["done"]:
+            transfer.next_chunk = reply["next_chunk"]
+        elif progress.transfer is transfer:
+            progress.advance(transfer.snapshot.last.log_index)
+            progress.transfer = None
+
+
+# --------------------------------------------------------------------------------------------------
+# Timing (section 5.6). The core of Raft ends here. Timing decides how soon things happen, and never
+# whether they are safe.
+# --------------------------------------------------------------------------------------------------
+
+# In seconds
+TICK = 0.04  # between two checks of the timers
+VOTE_RETRY_INTERVAL = 0.3  # between two requests for the same vote
+MIN_TIMEOUT, MAX_TIMEOUT = 0.3, 10.0  # bounds of the election timeout
+RAISED_MINIMUM_DURATION = 120.0  # see `ElectionTimer.on_late_reply`
+TIME_SLICE = 0.01  # for applying entries, or for serving reads, in one turn
+
+# In relation to the election timeout
+ROUND_TRIPS_PER_TIMEOUT = 3
+HEARTBEATS_PER_TIMEOUT = 3
+UPDATES_PER_TIMEOUT = 40  # at most, to a follower whose reply is pending
+
+
+class ElectionTimer:
+    """Expires one to two timeouts after a reset: at random, so that votes rarely split.
+
+    The timeout must be longer than a round trip, and Maelstrom's latency is not known in advance.
+    So candidates and leaders measure it, and followers use their leader's.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self.node, self.timeout = node, MIN_TIMEOUT
+        self.raised_minimum, self.raised_at = MIN_TIMEOUT, -math.inf  # see `on_late_reply`
+        self.reset()
+
+    def reset(self) -> None:
+        self.reset_at, self.jitter = self.node.now(), self.node.random.uniform(1, 2)
+
+    def has_expired(self) -> bool:
+        return self.node.now() >= self.reset_at + self.jitter * self.timeout
+
+    def was_reset_recently(self) -> bool:
+        return self.node.now() < self.reset_at + self.timeout
+
+    def on_leader(self, timeout: float) -> None:
+        """A follower has heard from its leader."""
+        self.timeout = timeout
+        self.reset()
+
+    def on_majority(self, sent_at: float) -> None:
+        """A leader has heard from a majority. It has many samples, so each counts little."""
+        self.timeout += (self.sample(sent_at) - self.timeout) / 8
+        self.reset()
+
+    def on_vote(self, sent_at: float, is_pre_vote: bool) -> None:
+        """A candidate has a reply. A pre-vote waits for no disk, so it is only a lower bound."""
+        sample = self.sample(sent_at)
+        self.timeout = max(self.timeout, sample) if is_pre_vote else (self.timeout + sample) / 2
+
+    def on_late_reply(self, sent_at: float, was_leader: bool) -> None:
+        """A reply has outlived the role that asked, perhaps because the timeout was too short.
+
+        With a slow disk, a write takes longer than the timeout that the heartbeats before it have
+        measured, and costs the leader its role. So that this does not happen at every write, a
+        former leader also raises the minimum timeout for a while.
+        """
+        if was_leader:
+            self.raised_minimum = min(self.sample(sent_at), 2 * self.minimum())
+            self.raised_at = self.node.now()
+        self.timeout = max(self.timeout, self.sample(sent_at))
+
+    def sample(self, sent_at: float) -> float:
+        """Returns the timeout that a reply suggests. One late reply must not raise it much."""
+        wanted = ROUND_TRIPS_PER_TIMEOUT * (self.node.now() - sent_at)
+        return max(self.minimum(), min(wanted, 2 * self.timeout, MAX_TIMEOUT))
+
+    def minimum(self) -> float:
+        is_raised = self.node.now() < self.raised_at + RAISED_MINIMUM_DURATION
+        return self.raised_minimum if is_raised else MIN_TIMEOUT
+
+
+class Due(Enum):
+    """What a leader should send to a follower now."""
+
+    NOTHING = auto()
+    DATA = auto()  # the entries or the chunk that the follower lacks; a heartbeat if it lacks none
+    ONLY_HEARTBEAT = auto()  # an empty message, even though the follower lacks something
+
+
+class Pacer:
+    """Decides when a leader sends to one follower. That follower is in one of three states:
+
+    - *Ready*: it has replied to the last data. It gets more as soon as there is any.
+    - *Keeping up*: its reply is pending, but the last data reached the end of the log. It gets news
+      at short intervals, so that a command need not wait for the round trip of an earlier one.
+    - *Busy*: it is far behind, or silent. It gets only heartbeats until it replies, or else large
+      messages would pile up on their way to it.
+    """
+
+    def __init__(self, raft: Raft) -> None:
+        self.raft, self.node = raft, raft.node
+        self.heard_at = self.node.now()  # when the follower last replied
+        self.sent_at = -math.inf  # when the last message was sent
+        self.sent_round = 0  # and in which round
+        self.data_round = 0  # the round of the last data
+        self.data_index = 0  # where the log ended then
+        self.data_reached_end = True  # whether the data went that far
+
+    def claim_message(self, leader: Leader, progress: Progress) -> Due:
+        """Returns what is due, and records it as sent."""
+        due, log = self.due(leader, progress), self.raft.log
+        if due is not Due.NOTHING:
+            self.sent_at, self.sent_round = self.node.now(), leader.round
+        if due is Due.DATA:
+            prev_index = leader.prev_index(progress)
+            end = prev_index + len(log.after(prev_index, MESSAGE_SIZE))
+            self.data_round, self.data_index = leader.round, log.last_index
+            self.data_reached_end = end == log.last_index and not progress.transfer
+        return due
+
+    def due(self, leader: Leader, progress: Progress) -> Due:
+        pause, timeout = self.node.now() - self.sent_at, self.raft.timer.timeout
+        is_heartbeat_due = pause >= timeout / HEARTBEATS_PER_TIMEOUT
+        reads, last_index = leader.unconfirmed_reads, self.raft.log.last_index
+        has_new_read = bool(reads) and reads[-1].round > self.sent_round
+
+        is_ready = progress.acked_round >= self.data_round
+        if is_ready:
+            transfer = progress.transfer
+            has_data = transfer.has_chunks_left() if transfer else progress.next_index <= last_index
+            return Due.DATA if has_data or has_new_read or is_heartbeat_due else Due.NOTHING
+
+        is_keeping_up = self.data_reached_end and self.is_responsive()
+        if is_keeping_up:
+            has_news = has_new_read or last_index > self.data_index
+            is_update_due = has_news and pause >= timeout / UPDATES_PER_TIMEOUT
+            return Due.DATA if is_update_due or is_heartbeat_due else Due.NOTHING
+
+        return Due.ONLY_HEARTBEAT if is_heartbeat_due else Due.NOTHING
+
+    def on_reply(self) -> None:
+        self.heard_at = self.node.now()
+
+    def is_responsive(self) -> bool:
+        return self.node.now() < self.heard_at + self.raft.timer.timeout
+
+
+class TimeSlice:
+    """Limits a loop to TIME_SLICE in each turn, so that the node goes on sending heartbeats."""
+
+    def __init__(self, node: Node) -> None:
+        self.node, self.started_at = node, node.now()
+
+    def elapsed(self) -> float:
+        return self.node.now() - self.started_at
+
+    def has_time_left(self) -> bool:
+        """If there is none, this asks for another turn, in which the loop can continue."""
+        if self.elapsed() > TIME_SLICE:
+            self.node.request_turn()
+            return False
+        return True
+
+
+# --------------------------------------------------------------------------------------------------
+# Snapshots (section 7). Without them, the log would grow forever.
+# --------------------------------------------------------------------------------------------------
+
+SNAPSHOT_THRESHOLD = 20_000_000  # characters of commands; see `Snapshotter.next_task`
+SIZE_PER_SECOND = 4_000_000  # characters that a second of executing commands counts as
+MAX_SNAPSHOT_LAG = 4  # for a slow follower, the log reaches back at most this many snapshots
+
+
+class InstallSnapshot(NamedTuple):
+    """A leader's request with a chunk of its snapshot (figure 13).
+
+    The reply is {"term": 3, "done": false, "next_chunk": 7}, or {"term": 3, "done": true}.
+    """
+
+    term: int
+    last_included_term: int  # the position at which the snapshot ends
+    last_included_index: int
+    chunk_count: int
+    chunk_number: int
+    chunk: str | None  # None if the follower has all chunks, and is still installing them
+    election_timeout: float
+
+
+PeerRequest = RequestVote | AppendEntries | InstallSnapshot
+
+
+@dataclass
+class Transfer:
+    """A snapshot that a leader is sending to one follower.
+
+    The leader goes on with it even after taking a later one. Otherwise a slow follower would start
+    over each time, and never finish.
+    """
+
+    snapshot: Snapshot
+    next_chunk: int = 0  # the one that the follower wants
+
+    def has_chunks_left(self) -> bool:
+        return self.next_chunk < len(self.snapshot.chunks)
+
+    def request(self, term: int, election_timeout: float) -> InstallSnapshot:
+        last, chunks = self.snapshot
+        return InstallSnapshot(
+            term=term,
+            last_included_term=last.term,
+            last_included_index=last.log_index,
+            chunk_count=len(chunks),
+            chunk_number=self.next_chunk,
+            chunk=chunks[self.next_chunk] if self.has_chunks_left() else None,
+            election_timeout=election_timeout,
         )
 
-    def discard_state(self, reason: str) -> None:
-        if self.storage:
-            reason += f"; moved its files to {self.storage.set_aside()}"
-        self.snapshots.abort()
-        self.start(HardState(has_lost_state=True), Log(), IncomingSnapshot())
-        self.note(f"recovering: {reason}")
 
-    def adopt_cluster_id(self, body: Body) -> None:
-        """Takes the cluster id from a leader's message, unless this node's is committed."""
-        if not self.cluster.is_committed:
-            cluster = ClusterId(*body["cluster"])
-            if cluster.id != self.cluster.id:
-                self.log.truncate_after(0)  # it is from a first leader that never committed
-            self.cluster = cluster
+@dataclass
+class IncomingSnapshot:
+    """The chunks of a snapshot that a follower has received so far, in order."""
 
-    def on_other_cluster(self, src: str, body: Body) -> None:
-        """Ignores a node of another cluster, unless it leads a majority: then this log is wrong."""
-        is_leader = body["type"] in ("append_entries", "install_snapshot")
-        if is_leader and ClusterId(*body["cluster"]).is_committed:
-            self.discard_state(f"its log is not from the cluster that {src} leads")
-        elif src not in self.foreign_peers:
-            self.foreign_peers.add(src)
-            self.note(f"ignoring {src}, whose log is not from this node's cluster")
+    id: tuple[int, int]  # the leader's term and the last index; a later transfer has a greater id
+    last: Position
+    chunk_count: int
+    chunks: list[str] = field(default_factory=list)
 
-    def on_probe(self, src: str, body: Body) -> None:
-        """Describes this node to a peer without state. A leader forgets what that peer had."""
-        if self.recovery:
-            self.recovery.advance()  # asks back first, while a new peer is still in term 0
-        if self.leadership:
-            index, round = self.log.last_index + 1, self.leadership.round
-            self.leadership.progress[src] = Progress(index, index, reset_round=round - 1)
-        self.respond(
-            src,
-            body,
-            position=self.log.position,
-            has_state=not self.recovery and self.log.position >= self.catch_up_position,
-            has_lost_state=self.hard_state().has_lost_state,
-        )
+    def add(self, number: int, chunk: str | None) -> None:
+        if chunk is not None and number == len(self.chunks):
+            self.chunks.append(chunk)
 
-    def on_probe_res(self, src: str, body: Body) -> None:
-        if self.recovery and Echo(*body["echo"]).nonce == self.nonce:
-            self.recovery.add_reply(src, body)
+    def is_complete(self) -> bool:
+        return len(self.chunks) == self.chunk_count
 
 
-# Clients
+class Snapshotter:
+    """Replaces old entries with a snapshot of the state that they lead to.
 
-SESSION_WINDOW = 8_000_000  # bytes of cached replies; must be the same on all nodes
-REPLY_OVERHEAD = 280  # bytes that each cached reply counts, in addition to a txn's results
+    - Every node *takes* snapshots of its own state machine, and then discards old entries.
+    - A follower that needs discarded entries *installs* the leader's snapshot in place of its log.
+    - After that, or after a restart, the node *restores* its state machine from the snapshot.
 
-
-class Forwarder:
-    """Brings the requests of a node's clients to the leader, which replies to them directly.
-
-    In the paper, a client finds the leader itself (section 8). Maelstrom's clients do not.
+    A snapshot may be large, so each of these tasks is a generator that handles one chunk in a turn.
+    Only one task runs at a time.
     """
 
     def __init__(self, raft: Raft) -> None:
         self.raft = raft
-        # The requests of the last REQUEST_TIMEOUT, each with its time of arrival
-        self.new: deque[tuple[float, Request]] = deque()  # not forwarded yet
-        self.forwarded: deque[tuple[float, Request]] = deque()  # each new leader gets them again
-        self.reported_backlog = 0  # from the leader's last message
+        self.task: Iterator[None] | None = None
+        self.incoming: IncomingSnapshot | None = None
+        self.snapshot_size = 0  # characters in the latest snapshot
+        self.applied_size = 0  # characters in the commands that were applied after it
+        # The last indexes of the snapshots before it, oldest first
+        self.earlier_indexes: deque[int] = deque(maxlen=MAX_SNAPSHOT_LAG)
+
+    def on_applied(self, command: str) -> None:
+        self.applied_size += len(command)
+
+    def on_time_spent(self, seconds: float) -> None:
+        """Counts the time that commands took as well, since a restart executes them again."""
+        self.applied_size += int(seconds * SIZE_PER_SECOND)
+
+    def step(self) -> None:
+        """Continues the current task, or starts the next one."""
+        self.task = self.task or self.next_task()
+        if self.task:
+            self.raft.node.request_turn()
+            try:
+                next(self.task)
+            except StopIteration:
+                self.task = None
+
+    def next_task(self) -> Iterator[None] | None:
+        if self.incoming and self.raft.matches_leader_at(*self.incoming.last):
+            self.incoming = None  # no longer needed
+        if self.raft.last_applied < self.raft.log.base:
+            return self.restore(self.raft.log.snapshot)
+        if self.incoming and self.incoming.is_complete():
+            return self.install(Snapshot(self.incoming.last, tuple(self.incoming.chunks)))
+        # Waiting longer for a larger snapshot keeps its cost in proportion to that of the writes.
+        if self.applied_size > SNAPSHOT_THRESHOLD + self.snapshot_size:
+            return self.take()
+        return None
+
+    def take(self) -> Iterator[None]:
+        raft, index = self.raft, self.raft.last_applied
+        last, chunks = Position(raft.log[index].term, index), list[str]()
+        self.applied_size = 0
+        for chunk in raft.state_machine.snapshot():
+            raft.storage.add_chunk(len(chunks), chunk)
+            chunks.append(chunk)
+            yield
+        self.snapshot_size = sum(map(len, chunks))
+        self.earlier_indexes.append(raft.log.snapshot.last.log_index)
+        raft.log.compact(Snapshot(last, tuple(chunks)), base=self.discardable_index())
+
+    def discardable_index(self) -> int:
+        """Returns up to which index the log may be discarded.
+
+                  oldest snapshot          previous snapshot        new snapshot
+            ── discarded ──┼── kept if a follower ──┼────────── kept ──────────┼── kept ──▶
+                              still needs them
+
+        So a follower that is slightly behind needs no snapshot, and one that is being sent a
+        snapshot can continue with the entries after it.
+        """
+        raft, index = self.raft, self.earlier_indexes[-1]
+        followers = raft.role.progress.values() if isinstance(raft.role, Leader) else ()
+        for progress in followers:
+            if progress.pacer.is_responsive():
+                sending = progress.transfer and progress.transfer.snapshot
+                index = min(index, sending.last.log_index if sending else progress.match_index)
+        return max(index, self.earlier_indexes[0], raft.log.base)
+
+    def accept_chunk(self, request: InstallSnapshot) -> Body:
+        """Collects the leader's snapshot, unless the log already has its entries (figure 13)."""
+        last = Position(request.last_included_term, request.last_included_index)
+        if self.raft.matches_leader_at(*last):
+            return {"done": True}
+        # Two leaders may cut the same state into different chunks, so the term is part of the id.
+        id = request.term, last.log_index
+        if self.incoming is None or id > self.incoming.id:
+            self.incoming = IncomingSnapshot(id, last, request.chunk_count)
+        if id < self.incoming.id:
+            return {"done": False, "next_chunk": 0}  # a delayed message of an earlier transfer
+        self.incoming.add(request.chunk_number, request.chunk)
+        return {"done": False, "next_chunk": len(self.incoming.chunks)}
+
+    def install(self, snapshot: Snapshot) -> Iterator[None]:
+        for number, chunk in enumerate(snapshot.chunks):
+            self.raft.storage.add_chunk(number, chunk)
+            yield
+        # Meanwhile, a leader may have sent these entries, and later ones that must not be lost.
+        if not self.raft.matches_leader_at(*snapshot.last):
+            self.raft.on_snapshot_installed(snapshot)
+
+    def restore(self, snapshot: Snapshot) -> Iterator[None]:
+        yield from self.raft.state_machine.restore(snapshot.chunks)
+        self.applied_size, self.snapshot_size = 0, sum(map(len, snapshot.chunks))
+        self.raft.on_snapshot_restored(snapshot)
+
+
+# ==================================================================================================
+# Part 3: the replicated store
+#
+#     client ── write ──▶ Forwarder ── forward ──▶ Leader.propose ── append_entries ──▶ followers
+#        ▲                                               │ committed
+#        └── write_ok ── Server.apply ◀── Sessions ◀── execute
+# ==================================================================================================
+
+MAX_BACKLOG = 1_000  # requests or commands that may wait at a node
+BATCH_SIZE = 10_000  # bytes of requests in one command
+REQUEST_TIMEOUT = 0.9  # seconds that a node works on a request; its client waits at least 1 s
+SESSION_WINDOW = 8_000_000  # bytes of cached replies; must be the same on all nodes
+REPLY_OVERHEAD = 280  # bytes that each cached reply counts, in addition to a txn's results
+CHUNK_SIZE = 100_000  # characters in one chunk of a snapshot
+ITEM_OVERHEAD = 50  # characters that each item counts in addition, for the time that it takes
+
+
+class Command(NamedTuple):
+    """What this store puts in an entry, as JSON: some requests that write."""
+
+    checked_index: int  # see `Sessions`
+    requests: list[tuple[str, Body, str]]  # for each, the client, the operation and its digest
+
+
+class ReplicatedServer(Server):
+    """A server that changes its Map only as Raft's log says, so that all nodes have the same Map.
+
+    To Raft, the whole server is the `StateMachine`: its state is the Map and the `Sessions`. Any
+    node accepts requests, and the leader replies to the client.
+    """
+
+    def __init__(self, node: Node | None = None) -> None:
+        super().__init__(node)
+        self.raft: Raft | None = None  # until `start`
+        self.sessions = Sessions()
+        self.forwarder = Forwarder(self)
+        self.foreign_peers: set[str] = set()  # peers of another cluster that it has warned about
+        self.node.on("request_vote", self.on_raft_request)
+        self.node.on("append_entries", self.on_raft_request)
+        self.node.on("install_snapshot", self.on_raft_request)
+        self.node.on("forward", self.on_forward)
+        self.node.on_drained(self.end_turn)
+        self.node.every(TICK, self.forwarder.expire_requests)
+
+    def start(self, storage: Storage, state: HardState, log: Log) -> Raft:
+        """Starts Raft with this persistent state. Until then, requests wait."""
+        self.raft = Raft(self.node, self, storage, state, log)
+        self.raft.start()
+        return self.raft
+
+    def on_raft_request(self, msg: Message) -> None:
+        require_peer(self.node, msg)
+        if not self.raft:
+            raise RPCError.temporarily_unavailable("this node has no state yet")
+        if not self.is_same_cluster(self.raft, msg):
+            raise RPCError.precondition_failed(f"this node is in cluster {self.raft.cluster_id}")
+        self.raft.on_request(msg)
+
+    def is_same_cluster(self, raft: Raft, msg: Message) -> bool:
+        """Warns once about a peer of another cluster, whose terms and indexes mean nothing here."""
+        peer, cluster_id = msg["src"], msg["body"]["cluster_id"]
+        if cluster_id != raft.cluster_id and peer not in self.foreign_peers:
+            self.foreign_peers.add(peer)
+            raft.note(
+                f"refused a request: {peer} is in cluster {cluster_id}, but this node in cluster "
+                f"{raft.cluster_id}. If this persists, remove the file of the node that differs"
+            )
+        return bool(cluster_id == raft.cluster_id)
+
+    def end_turn(self) -> None:
+        if self.raft:
+            self.forwarder.forward_requests(self.raft)
+            self.raft.end_turn()
+
+    # From a client to the leader
+
+    def client_req(self, msg: Message) -> None:
+        self.forwarder.add(parse_request(msg))
+
+    def on_forward(self, msg: Message) -> None:
+        """Takes a follower's requests. If this node no longer leads, the follower resends them."""
+        require_peer(self.node, msg)
+        raft, body = self.raft, msg["body"]
+        if raft and self.is_same_cluster(raft, msg) and isinstance(raft.role, Leader):
+            self.submit(raft.role, body["commands"], body["reads"], follower_term=body["term"])
+
+    def submit(
+        self,
+        leader: Leader,
+        commands: list[str],
+        reads: list[tuple[str, Body]],
+        follower_term: int | None = None,
+    ) -> None:
+        """Gives this node's leader the commands, and the reads as pairs of client and operation."""
+        if leader.backlog() >= MAX_BACKLOG:
+            # The error is indefinite, because an earlier leader may have logged a copy.
+            error = RPCError.timeout("the leader is overloaded; retry later")
+            requests = (each for text in commands for each in Command(*json.loads(text)).requests)
+            for client, op in [*reads, *((client, op) for client, op, _digest in requests)]:
+                self.reply(client, op, error.to_json())
+            return
+        for command in commands:
+            leader.propose(command)
+        for client, op in reads:
+            if follower_term is None:
+                leader.read(partial(self.serve_read, client, op))
+            else:
+                leader.read_for_follower(partial(self.serve_read, client, op), follower_term)
+
+    def serve_read(self, client: str, op: Body) -> None:
+        self.reply(client, op, self.apply(op))
+
+    def reply(self, client: str, op: Body, res: Body) -> None:
+        self.node.send(client, {**res, "in_reply_to": op["msg_id"]})
+
+    # Raft's `StateMachine`
+
+    def execute(self, index: int, command: str) -> None:
+        """Applies each request once. The leader that proposed them replies to the clients."""
+        role = self.raft and self.raft.role
+        should_reply = isinstance(role, Leader) and index > role.no_op_index
+        checked_index, requests = Command(*json.loads(command))
+        for client, op, digest in requests:
+            if not (res := self.sessions.reply_if_copy(digest, checked_index)):
+                res = self.apply(op)
+                self.sessions.remember(digest, res, index)
+            if should_reply:
+                self.reply(client, op, res)
+
+    def snapshot(self) -> Iterator[str]:
+        """Needs no copy of the Map, which is immutable, and serializes it only on demand."""
+        return chain(
+            [encode({"evicted_index": self.sessions.evicted_index})],
+            to_chunks("replies", list(self.sessions.replies.items())),
+            to_chunks("items", self.state_machine.map.pairs()),
+        )
+
+    def restore(self, chunks: Iterable[str]) -> Iterator[None]:
+        sessions, items = Sessions(), TrieBuilder()
+        for chunk in chunks:
+            match json.loads(chunk):
+                case {"evicted_index": index}:
+                    sessions = Sessions(evicted_index=index)
+                case {"replies": replies}:
+                    for digest, reply in replies:
+                        sessions.add(digest, *reply)
+                case {"items": pairs}:
+                    items.update(pairs)
+            yield
+        with self.lock:
+            self.state_machine, self.sessions = Map(items.build()), sessions
+
+
+def require_peer(node: Node, msg: Message) -> None:
+    """Raises RPCError if a client has sent a message that only nodes may send."""
+    if msg["src"] not in node.other_node_ids:
+        raise RPCError.not_supported(f"only servers may send {msg['body']['type']}")
+
+
+def to_chunks(name: str, items: Iterable[Any]) -> Iterator[str]:
+    """Yields the items as JSON objects {name: [item, ...]}, of about CHUNK_SIZE each."""
+    texts, size = [], 0
+    for item in items:
+        texts.append(encode(item))
+        size += len(texts[-1]) + ITEM_OVERHEAD
+        if size >= CHUNK_SIZE:
+            yield f'{{"{name}":[{",".join(texts)}]}}'
+            texts, size = [], 0
+    if texts:
+        yield f'{{"{name}":[{",".join(texts)}]}}'
+
+
+class Batch(NamedTuple):
+    """Requests that a node has forwarded together: some reads, and a command with the writes."""
+
+    sent_at: float
+    reads: list[tuple[str, Body]]  # pairs of client and operation
+    command: str | None
+    digests: list[str]  # of the requests in the command
+
+
+class Forwarder:
+    """Brings the requests of a node's clients to the leader, which may be this node.
+
+    In the paper, a client finds the leader itself (section 8). Maelstrom's clients do not. The
+    leader replies to them directly, so this node does not learn which requests were served. It
+    gives each new leader the recent requests again, and `Sessions` skips the copies.
+    """
+
+    def __init__(self, server: ReplicatedServer) -> None:
+        self.server, self.node = server, server.node
+        self.destination: tuple[int, str | None] | None = None  # the last turn's term and leader
+        self.waiting: deque[tuple[float, Request]] = deque()  # with their times of arrival
+        self.forwarded: deque[Batch] = deque()  # in the last REQUEST_TIMEOUT
 
     def add(self, request: Request) -> None:
         if request.op["msg_id"] is None:
             raise RPCError.malformed_request("a request needs a msg_id")
-        if self.backlog() + len(self.new) >= MAX_BACKLOG:
+        if len(self.waiting) >= MAX_BACKLOG:
             raise RPCError.temporarily_unavailable("too many requests are waiting; retry later")
-        self.new.append((self.raft.node.now(), request))
+        self.waiting.append((self.node.now(), request))
 
-    def backlog(self) -> int:
-        """Returns how many requests are waiting at the leader."""
-        raft, leadership = self.raft, self.raft.leadership
-        if not leadership:
-            return self.reported_backlog if raft.leader else 0
-        done = max(raft.last_applied, leadership.first_index - 1)
-        return raft.log.last_index - done + len(leadership.reads)
+    def forward_requests(self, raft: Raft) -> None:
+        """Forwards the waiting requests. A new leader also gets those that may have been lost."""
+        leader = raft.role.leader
+        is_new_leader = self.destination != (raft.term, leader)
+        self.destination = raft.term, leader
+        if leader is None:
+            return
+        batches = [*map(self.without_applied_command, self.forwarded)] if is_new_leader else []
+        time_slice = TimeSlice(self.node)
+        while self.waiting and time_slice.has_time_left():
+            batches.append(self.take_batch(checked_index=raft.last_applied))
+            self.forwarded.append(batches[-1])
+        commands = [batch.command for batch in batches if batch.command]
+        reads = [read for batch in batches for read in batch.reads]
+        if not (commands or reads):
+            return
+        if isinstance(raft.role, Leader):
+            self.server.submit(raft.role, commands, reads)
+        else:
+            header = {"type": "forward", "term": raft.term, "cluster_id": raft.cluster_id}
+            self.node.send(leader, {**header, "commands": commands, "reads": reads})
 
-    def forward_new_requests(self) -> None:
-        """Forwards new requests, except retries whose reply this node already has."""
-        raft, requests = self.raft, []
-        while raft.leader and self.new:
-            arrived_at, request = self.new.popleft()
-            if request.digest in raft.sessions.replies:
-                raft.reply_to_client(request, raft.sessions.cached_reply(request))
-                continue
-            if request.op["type"] != "read":
-                client, op, size, digest, _ = request
-                request = Request(client, op, size, digest, checked_index=raft.last_applied)
-            requests.append(request)
-            self.forwarded.append((arrived_at, request))
-        self.forward(requests)
+    def take_batch(self, checked_index: int) -> Batch:
+        """Takes some waiting requests. A retry whose reply this node has gets that reply now."""
+        reads, writes, size = [], [], 0
+        while self.waiting and size < BATCH_SIZE:
+            _, (client, op, digest, request_size) = self.waiting.popleft()
+            if digest is None:
+                reads.append((client, op))
+            elif res := self.server.sessions.cached_reply(digest):
+                self.server.reply(client, op, res)
+            else:
+                writes.append((client, op, digest))
+            # A short transaction can take long, and have a long reply, so it ends the batch.
+            size += BATCH_SIZE if op["type"] == "txn" else request_size
+        command = encode(Command(checked_index, writes)) if writes else None
+        return Batch(self.node.now(), reads, command, [digest for _, _, digest in writes])
 
-    def forward_again(self) -> None:
-        """Gives a new leader the recent requests that earlier leaders may have lost."""
-        applied = self.raft.sessions.replies
-        self.forward([request for _, request in self.forwarded if request.digest not in applied])
-
-    def forward(self, requests: list[Request]) -> None:
-        if requests and self.raft.leadership:
-            self.raft.propose(self.raft.leadership, requests, is_confirmed=False)
-        elif requests and self.raft.leader:
-            self.raft.send(self.raft.leader, "forward", requests=requests)
-
-    def on_forward(self, src: str, body: Body) -> None:
-        """Proposes a follower's requests. If this node no longer leads, the follower resends them.
-
-        The sender's term shows whether it still followed this leader after the requests were made.
-        Of three nodes, the two are a majority, which saves a read its round of confirmation.
-        """
-        raft = self.raft
-        if raft.leadership:
-            is_confirmed = body["term"] == raft.term and raft.majority <= 2
-            requests = [Request(*fields) for fields in body["requests"]]
-            raft.propose(raft.leadership, requests, is_confirmed)
+    def without_applied_command(self, batch: Batch) -> Batch:
+        is_applied = all(digest in self.server.sessions.replies for digest in batch.digests)
+        return batch._replace(command=None) if is_applied else batch
 
     def expire_requests(self) -> None:
         """Fails old requests that were never forwarded. Forwarded ones may still take effect."""
-        cutoff = self.raft.node.now() - REQUEST_TIMEOUT
-        while self.new and self.new[0][0] < cutoff:
+        cutoff = self.node.now() - REQUEST_TIMEOUT
+        while self.waiting and self.waiting[0][0] < cutoff:
+            _, request = self.waiting.popleft()
             error = RPCError.temporarily_unavailable("no leader")
-            self.raft.reply_to_client(self.new.popleft()[1], error.to_json())
-        while self.forwarded and self.forwarded[0][0] < cutoff:
+            self.server.reply(request.client, request.op, error.to_json())
+        while self.forwarded and self.forwarded[0].sent_at < cutoff:
             self.forwarded.popleft()
 
 
@@ -928,598 +1508,480 @@ class Sessions:
     A request can be in the log several times: its client may retry it, and nodes forward it again
     to each new leader. This table is replicated state, so all nodes skip the same copies.
 
-    The oldest replies are evicted. A copy of an evicted request must still not be applied, however
-    long a paused node has held it. So the node that forwards a request first looks it up in its own
-    table, and records its last applied index in `checked_index`. Any other copy comes later in the
-    log. So if the request is not cached, and `evicted_index` has not passed that index, it is new.
+    The oldest replies are evicted, and then a late copy of their requests would look new:
+
+        index 10    x=1 is applied, and its reply is cached
+        index 90    that reply is evicted
+        index 95    a copy of x=1 arrives from a node that was paused
+
+    So a node looks a request up in its own table before it forwards it, and adds its last applied
+    index to the command: the *checked index*, say 9. The request was not applied up to there. If no
+    reply from a later entry has been evicted, the table knows the rest. Here one has (10 > 9), so
+    the copy is not applied, and gets an indefinite error.
     """
 
-    def __init__(self) -> None:
-        # By digest, oldest first: the reply's body, its size, and the index of its entry
-        self.replies: OrderedDict[str, tuple[Body, int, int]] = OrderedDict()
+    def __init__(self, evicted_index: int = 0) -> None:
+        # By the request's digest, oldest first: the reply as JSON, its size, and its entry's index
+        self.replies: OrderedDict[str, tuple[str, int, int]] = OrderedDict()
         self.size = 0
-        self.evicted_index = 0  # of the last reply that was evicted
+        self.evicted_index = evicted_index  # of the last reply that was evicted
 
-    def cached_reply(self, request: Request) -> Body:
-        res, _size, _index = self.replies[request.digest]
-        return res
+    def cached_reply(self, digest: str) -> Body | None:
+        return json.loads(self.replies[digest][0]) if digest in self.replies else None
 
-    def apply_once(self, request: Request, index: int, apply: Callable[[Body], Body]) -> Body:
-        """Applies the request at a log index, unless it is a copy. Returns the reply's body."""
-        if request.digest in self.replies:
-            return self.cached_reply(request)
-        if request.checked_index < self.evicted_index:
+    def reply_if_copy(self, digest: str, checked_index: int) -> Body | None:
+        """Returns the reply for a request that may have been applied before; None if it is new."""
+        if digest not in self.replies and checked_index < self.evicted_index:
             return RPCError.timeout("too old to know whether it was applied before").to_json()
-        res = apply(request.op)
-        size = REPLY_OVERHEAD + (len(encode(res)) if "txn" in res else 0)  # other replies are short
-        self.add(request.digest, res, size, index)
-        return res
+        return self.cached_reply(digest)
 
-    def add(self, digest: str, res: Body, size: int, index: int) -> None:
-        self.replies[digest] = res, size, index
+    def remember(self, digest: str, res: Body, index: int) -> None:
+        text = encode(res)  # as objects, it could take many times the memory
+        size = REPLY_OVERHEAD + (len(text) if "txn" in res else 0)  # other replies are short
+        self.add(digest, text, size, index)
+
+    def add(self, digest: str, text: str, size: int, index: int) -> None:
+        self.replies[digest] = text, size, index
         self.size += size
         while self.size > SESSION_WINDOW:
             _digest, oldest = self.replies.popitem(last=False)
-            _res, oldest_size, self.evicted_index = oldest
+            _text, oldest_size, self.evicted_index = oldest
             self.size -= oldest_size
 
 
-# Snapshots (section 7). Sizes are in bytes of memory.
+# ==================================================================================================
+# Part 4: durability
+#
+# Raft assumes that a node never forgets its term, its vote or its log. `FileStorage` keeps them
+# through crashes and power losses. If they are gone all the same, `Recovery` works out a state with
+# which the node can safely take part again, and only then does Raft start.
+# ==================================================================================================
 
-LOG_KEPT = 10_000_000  # applied entries that stay in the log, for followers that fall behind
-MAX_LOG_KEPT = 200_000_000  # the same while a follower is catching up
-CHUNK_SIZE = 100_000  # of one slice of a snapshot
-ITEM_OVERHEAD = 100  # of each item in a chunk
-DISCARD_SIZE = 5_000_000  # of the entries that one tick discards
-GARBAGE_PER_TICK = 200  # trie nodes that one tick frees
-
-
-class Snapshots:
-    """Compacts a node's log, and saves, sends and installs the snapshots that replace it.
-
-    Taking a snapshot is cheap, because the Map is immutable. All other work is done in slices, one
-    in a tick or for a message, so that the node goes on serving.
-    """
-
-    def __init__(self, raft: Raft) -> None:
-        self.raft = raft
-        # Storage has room for one unfinished snapshot, so at most one of these is set.
-        self.saving: OutgoingSnapshot | None = None
-        self.receiving: IncomingSnapshot | None = None
-        self.garbage: list[TrieNode] = []  # parts of replaced Maps
-
-    def take(self) -> OutgoingSnapshot:
-        raft, index = self.raft, self.raft.last_applied
-        id = [raft.term, raft.leadership.round if raft.leadership else 0]
-        return OutgoingSnapshot(id, index, raft.log[index].term, raft.state_machine, raft.sessions)
-
-    def tick(self) -> None:
-        if self.receiving and self.receiving.last_index <= self.raft.commit_index:
-            self.abort()  # abandoned by its leader, and no longer needed
-        if self.raft.storage:
-            self.save_chunk(self.raft.storage)
-        self.compact_log()
-        for _ in range(GARBAGE_PER_TICK):  # freeing a large Map at once would take a second
-            if self.garbage and type(node := self.garbage.pop()) is list:
-                self.garbage += node
-
-    def abort(self) -> None:
-        """Drops the unfinished snapshot that is being saved or received."""
-        if self.receiving:
-            self.garbage.append(self.receiving.root)
-        self.saving = self.receiving = None
-
-    def save_chunk(self, storage: Storage) -> None:
-        """Saves one chunk of a snapshot. Starts one if the log has outgrown the last one."""
-        log, allowance = self.raft.log, LOG_KEPT + storage.snapshot_size
-        is_due = log.index_at_bytes(self.raft.last_applied, -allowance) > storage.snapshot_index
-        if is_due and not (self.saving or self.receiving):
-            self.saving = self.take()
-        if self.saving:
-            storage.save_chunk(self.saving.chunk)
-            if not self.saving.advance():
-                self.saving = None
-
-    def compact_log(self) -> None:
-        """Discards a slice of the old entries that neither a restart nor a follower needs."""
-        raft, log = self.raft, self.raft.log
-        index = log.index_at_bytes(raft.last_applied, -LOG_KEPT)
-        oldest_kept = log.index_at_bytes(raft.last_applied, -MAX_LOG_KEPT)
-        for follower in raft.leadership.progress.values() if raft.leadership else ():
-            silence = raft.node.now() - follower.acked_sent_at
-            if silence > MAX_TIMEOUT:
-                follower.snapshot = None
-            if follower.snapshot or silence < raft.election_timeout:
-                needed = follower.snapshot.last_index if follower.snapshot else follower.match_index
-                index = min(index, max(needed, oldest_kept))
-        if raft.storage:
-            index = min(index, raft.storage.snapshot_index)
-        log.discard_through(min(index, log.index_at_bytes(log.base, DISCARD_SIZE)))
-
-    # InstallSnapshot (figure 13)
-
-    def start_sending(self, follower: Progress) -> None:
-        follower.snapshot, follower.sent_at = self.take(), -math.inf
-
-    def send_chunk(self, node_id: str, snapshot: OutgoingSnapshot) -> None:
-        timeout = self.raft.election_timeout
-        self.raft.call(node_id, "install_snapshot", **snapshot.chunk, election_timeout=timeout)
-
-    def on_install_snapshot(self, src: str, body: Body) -> None:
-        """Takes a chunk, even from a deposed leader: everything in a snapshot is committed."""
-        raft = self.raft
-        raft.accept_leader(src, body)
-        if body["last_index"] > raft.commit_index:
-            if body["offset"] == 0 and not (self.receiving and self.receiving.id >= body["id"]):
-                self.abort()
-                self.receiving = IncomingSnapshot(body["id"])
-            if self.receiving and self.receiving.expects(body):
-                self.receiving.add(body)
-                if raft.storage:
-                    raft.storage.save_chunk(body)
-                if body["done"]:
-                    raft.adopt_cluster_id(body)
-                    self.install(self.receiving)
-        has_chunk = bool(self.receiving and self.receiving.has(body))
-        chunk = {"id": body["id"], "offset": body["offset"]}
-        raft.respond(src, body, **chunk, wants_next=has_chunk, match_index=raft.commit_index)
-
-    def install(self, snapshot: IncomingSnapshot) -> None:
-        raft = self.raft
-        if raft.log.has(snapshot.last_index, snapshot.last_term):
-            raft.log.discard_through(snapshot.last_index)  # later entries stay
-        else:
-            raft.log = Log(snapshot.last_index, snapshot.last_term)
-        with raft.lock:
-            self.garbage.append(raft.state_machine.map.root)
-            raft.state_machine, raft.sessions = snapshot.state_machine(), snapshot.sessions
-        raft.commit_index = raft.last_applied = snapshot.last_index
-        self.receiving = None
-        raft.note(f"installed a snapshot up to index {snapshot.last_index}")
-
-    def on_install_snapshot_res(self, src: str, body: Body) -> None:
-        """Continues with the next chunk, or with the entries after the snapshot."""
-        follower = self.raft.accept_reply(src, body)
-        if not (follower and follower.snapshot and follower.snapshot.is_at(body)):
-            return
-        follower.match_index = max(follower.match_index, body["match_index"])
-        follower.sent_at = -math.inf  # the next message is due at once
-        if not (body["wants_next"] and follower.snapshot.advance()):
-            # It has installed the snapshot, or a restart has lost the chunks and it needs another.
-            follower.snapshot = None
-            follower.rewind()
-
-
-class OutgoingSnapshot:
-    """Cuts a snapshot into chunks to save or send, one at a time. `chunk` is the current one.
-
-    Two snapshots of the same state can have different chunks, so each has an id: [term, round].
-    """
-
-    def __init__(
-        self, id: list[int], last_index: int, last_term: int, state: Map, sessions: Sessions
-    ) -> None:
-        self.last_index = last_index
-        self.header = {
-            "id": id,
-            "last_index": last_index,
-            "last_term": last_term,
-            "evicted_index": sessions.evicted_index,
-        }
-        self.unread = chain(
-            (("replies", reply) for reply in list(sessions.replies.items())),
-            (("items", item) for item in state.map.pairs()),
-        )
-        self.chunk = self.read(0)
-
-    def read(self, offset: int) -> Body:
-        chunk: Body = {**self.header, "offset": offset, "replies": [], "items": [], "size": 0}
-        for field, value in self.unread:
-            chunk[field].append(value)
-            chunk["size"] += ITEM_OVERHEAD + len(repr(value))
-            if chunk["size"] >= CHUNK_SIZE:
-                return {**chunk, "done": False}
-        return {**chunk, "done": True}
-
-    def advance(self) -> bool:
-        """Moves on to the next chunk. Returns False if there is none."""
-        if self.chunk["done"]:
-            return False
-        self.chunk = self.read(self.chunk["offset"] + 1)
-        return True
-
-    def is_at(self, reply: Body) -> bool:
-        """Whether a reply is about the current chunk."""
-        return bool(reply["id"] == self.chunk["id"] and reply["offset"] == self.chunk["offset"])
-
-
-class IncomingSnapshot:
-    """Assembles a snapshot from its chunks, in order. Without any, it is the empty state."""
-
-    def __init__(self, id: list[int] | None = None) -> None:
-        self.id = id or []
-        self.chunk_count = self.last_index = self.last_term = 0
-        self.sessions = Sessions()
-        self.root: TrieNode = {}
-
-    def expects(self, chunk: Body) -> bool:
-        return bool(chunk["id"] == self.id and chunk["offset"] == self.chunk_count)
-
-    def has(self, chunk: Body) -> bool:
-        return bool(chunk["id"] == self.id and chunk["offset"] < self.chunk_count)
-
-    def add(self, chunk: Body) -> None:
-        for digest, reply in chunk["replies"]:
-            self.sessions.add(digest, *reply)
-        for key, value in chunk["items"]:
-            self.root = trie_insert(self.root, key, value, in_place=True)
-        self.last_index, self.last_term = chunk["last_index"], chunk["last_term"]
-        self.sessions.evicted_index = chunk["evicted_index"]
-        self.chunk_count += 1
-
-    def state_machine(self) -> Map:
-        return Map(Trie(self.root))
-
-
-# Lost, damaged and misplaced files
-
-
-class ClusterId(NamedTuple):
-    """Identifies a log's origin: terms and indexes alone can coincide between two clusters.
-
-    The first leader chooses the id at random. Like an entry, it can be replaced until it commits.
-    """
-
-    id: int = 0  # 0 until the node has heard from a leader
-    is_committed: bool = False
-
-    def rejects(self, body: Body) -> bool:
-        """Whether a message comes from a log that cannot belong to this committed cluster."""
-        id, is_committed = body["cluster"]
-        if not self.is_committed or id in (0, self.id):
-            return False
-        # The follower of a first leader that never committed may still vote, and report its term.
-        return bool(is_committed or not body["type"].endswith("_res"))
-
-
-class HardState(NamedTuple):
-    """The persistent state other than the log (figure 2)."""
-
-    term: int = 0
-    voted_for: str | None = None
-    election_timeout: float = FIRST_TIMEOUT  # so that leader stickiness survives a restart
-    cluster: ClusterId = ClusterId()
-    has_lost_state: bool = False  # see `Recovery`
-    catch_up_position: tuple[int, int] = (0, 0)  # the best log position that `Recovery` found
-
-
-class Recovery:
-    """The state of a node that has no term: either its cluster is new, or it has lost its state.
-
-    Raft assumes that a node never forgets its vote or its log. A wiped disk, a damaged file and a
-    restart in memory all break that assumption. The cure follows Viewstamped Replication (Liskov
-    and Cowling 2012, section 4.3):
-
-    1. The node probes its peers. A nonce proves that a reply is newer than the loss.
-    2. If a majority is blank, and nothing shows that there ever was a log, the cluster is new and
-       may elect its first leader. Otherwise the node does not vote, campaign or acknowledge.
-    3. It waits for *all* peers, since any of them may hold a vote or an acknowledgement that it
-       sent before the loss. Once all have replied, none of those can still commit an entry. So it
-       probes a second time, to learn what is committed. Enough of these replies must come from
-       peers with state to overlap with every majority.
-    4. It adopts the highest term, with its vote spent. It votes as if it had the best log among
-       those peers, and does not campaign or count as having state until its own log is as good.
-    5. A leader that is probed forgets the node's progress, and ignores its earlier replies.
-    """
-
-    def __init__(self, raft: Raft, has_lost_state: bool) -> None:
-        self.raft, self.peers = raft, set(raft.node.other_node_ids)
-        self.has_lost_state = has_lost_state  # whether the cluster is known to have had a log
-        self.replies: dict[str, Body] = {}  # the latest from each peer
-        self.blank_peers: set[str] = set()  # those that had no term when they replied
-        self.is_second_probe = False
-        self.highest_term = 0  # in the replies to both probes
-        self.status = ""  # as last noted
-        # Maelstrom starts the first node last, and mutes a node that sends to one that does not
-        # exist yet. So the others wait until they hear from a peer, or for a while.
-        self.is_first_node = raft.node.node_id == raft.node.node_ids[0]
-        self.probe_at = -math.inf if self.is_first_node else raft.node.now() + FIRST_TIMEOUT
-        self.has_probed = False
-
-    def admits(self, src: str, body: Body) -> bool:
-        """Learns what a peer's message reveals, and returns whether the node may handle it."""
-        if not self.has_probed:
-            self.probe_at = -math.inf
-        if ClusterId(*body["cluster"]).id:  # only a leader creates one
-            self.has_lost_state = True
-        if body["type"] == "request_vote" and src in self.blank_peers:
-            # A blank peer campaigns only if it has seen a blank majority, which this node may not
-            # be able to reach itself.
-            return not self.has_lost_state
-        if body["type"] in ("request_vote", "request_vote_res"):
-            return self.may_be_new_cluster()
-        return body["type"] in ("probe", "probe_res")
-
-    def add_reply(self, src: str, reply: Body) -> None:
-        self.replies[src] = reply
-        self.highest_term = max(self.highest_term, reply["term"])
-        if reply["has_lost_state"]:
-            self.has_lost_state = True
-        elif reply["term"] == 0:
-            self.blank_peers.add(src)
-
-    def may_be_new_cluster(self) -> bool:
-        return not self.has_lost_state and 1 + len(self.blank_peers) >= self.raft.majority
-
-    def advance(self) -> None:
-        """Probes the peers, and ends the recovery once their replies allow it."""
-        raft = self.raft
-        if self.blank_peers == self.peers and not self.has_lost_state:  # surely a new cluster
-            raft.recovery = None
-            if self.is_first_node:
-                raft.become_candidate()  # there is no leader to wait for, or to disrupt
-        elif self.replies.keys() == self.peers and not self.is_second_probe:
-            self.is_second_probe, self.replies = True, {}
-            raft.nonce = raft.node.random.getrandbits(48)
-            self.probe()
-        elif self.replies.keys() == self.peers and self.peers_have_the_state():
-            self.rejoin()
-        elif raft.node.now() >= self.probe_at:
-            self.probe()
-            self.note_status()
-
-    def probe(self) -> None:
-        self.has_probed, self.probe_at = True, self.raft.node.now() + RETRY_INTERVAL
-        for node_id in self.raft.node.other_node_ids:
-            self.raft.call(node_id, "probe")
-
-    def peers_have_the_state(self) -> bool:
-        """Whether the peers with state overlap with every majority, and are of one cluster."""
-        with_state = sum(reply["has_state"] for reply in self.replies.values())
-        overlaps = with_state > len(self.raft.node.node_ids) - self.raft.majority
-        return overlaps and len(self.committed_clusters()) <= 1
-
-    def committed_clusters(self) -> set[ClusterId]:
-        clusters = (ClusterId(*reply["cluster"]) for reply in self.replies.values())
-        return {cluster for cluster in clusters if cluster.is_committed}
-
-    def rejoin(self) -> None:
-        """Assumes the worst about what this node has forgotten, and follows a leader again."""
-        raft = self.raft
-        raft.advance_term(self.highest_term)
-        raft.voted_for = raft.node.node_id  # it may have voted in this term already
-        with_state = (reply for reply in self.replies.values() if reply["has_state"])
-        raft.catch_up_position = max(tuple(reply["position"]) for reply in with_state)
-        raft.cluster = next(iter(self.committed_clusters()), ClusterId())  # there is at most one
-        raft.become_follower("recovered from its peers")
-        raft.reset_election_deadline()
-
-    def note_status(self) -> None:
-        if silent := sorted(self.peers - self.replies.keys()):
-            status = f"recovering: has no state, and waits for a reply from {', '.join(silent)}"
-        else:
-            status = (
-                "cannot recover yet: too few nodes have this cluster's state, so acknowledged "
-                "writes may be lost. If this persists, restore their files, or start all nodes "
-                "with an empty --data-dir"
-            )
-        if self.has_lost_state and status != self.status:
-            self.status = status
-            self.raft.note(status)
-
-
-# Storage
+FILE_FORMAT = 1
 
 
 class DamageError(Exception):
-    """A node's files do not hold what it wrote."""
+    """A node's file does not hold what the node wrote."""
 
 
-class Storage:
-    """A node's persistent state, in the SQLite database <node>.db. Each turn is one transaction.
+class RecordFile:
+    """An append-only text file of JSON records, which tells a torn write from damage.
 
-    The tables hold rows of JSON: `entry` by log index, `chunk` for snapshots, and one `state` row
-    with the hard state and the extent of the other two. A new snapshot is written beside the last
-    complete one, in odd or even rows, so a crash in the middle loses nothing.
+        8ee3a8b1 0000000000000139      the length that is known to be on disk
+        5d1c07f2 {"format":1,...}      a record, after the CRC of all records up to it
 
-    Each row has a checksum. That is not enough, because SQLite silently drops the commits after a
-    damaged part of its write-ahead log. So <node>.commits counts the commits. It is written after
-    each one, without a sync: it may lag behind the database, but if it is ahead, commits were lost.
+    `append` writes a record, syncs it, and only then updates the length. So a crash can tear only a
+    record beyond the length, which nobody has heard of, and any other bad record is damage. This
+    assumes that an overwrite within one sector leaves the old or the new bytes.
     """
 
-    FORMAT = 11  # version of the tables
-    TABLES = ("chunk", "entry", "state")
-    COLUMNS = "(id INTEGER PRIMARY KEY, crc, json)"
+    def __init__(self, file: BinaryIO) -> None:
+        self.file = file
+        self.length, self.crc = len(self.length_line(0)), 0  # after the last record
 
-    def __init__(self, folder: str) -> None:
-        # Maelstrom starts nodes in a temporary folder, but leaves $PWD as the user had it.
-        self.folder = Path(os.environ.get("PWD", "."), folder).absolute()
+    @staticmethod
+    def length_line(length: int) -> bytes:
+        digits = b"%016d" % length
+        return b"%08x %s\n" % (crc32(digits), digits)
 
-    def open(self, node_id: str, node_ids: list[str]) -> tuple[HardState, Log, IncomingSnapshot]:
-        """Returns the stored state. Raises DamageError, and then has changed no file."""
-        self.setup = [self.FORMAT, node_ids]
-        self.path = self.folder / f"{node_id}.db"
-        self.counter_path = self.folder / f"{node_id}.commits"
-        self.db: sqlite3.Connection | None = None
-        self.salt = self.commits = 0
+    def read(self) -> Iterator[Body]:
+        """Yields the records, up to a torn one. Raises DamageError."""
+        line = self.file.readline()
+        digits = line[9:25]
+        if not (digits.isdigit() and line == self.length_line(int(digits))):
+            raise DamageError("its first line has a wrong checksum")
+        for line in self.file:
+            text = line[9:-1]
+            crc = crc32(text, self.crc)
+            if line != b"%08x %s\n" % (crc, text):
+                break
+            self.length, self.crc = self.length + len(line), crc
+            yield json.loads(text)
+        if self.length < int(digits):
+            raise DamageError(f"only {self.length:,} of its {int(digits):,} bytes are intact")
+
+    def drop_torn_record(self) -> None:
+        """Prepares for appending, after `read`."""
+        os.ftruncate(self.file.fileno(), self.length)
+        self.sync()  # a process that was killed may have written its last record without a sync
+
+    def append(self, record: Body) -> None:
+        text = encode(record).encode()
+        self.crc = crc32(text, self.crc)
+        line = b"%08x %s\n" % (self.crc, text)
+        self.write(line, self.length)
+        self.length += len(line)
+        self.sync()
+
+    def sync(self) -> None:
+        os.fsync(self.file.fileno())
+        self.write(self.length_line(self.length), 0)
+
+    def write(self, data: bytes, offset: int) -> None:
+        while data:  # on a full disk, a write may be partial
+            written = os.pwrite(self.file.fileno(), data, offset)
+            data, offset = data[written:], offset + written
+
+    def close(self) -> None:
+        self.file.close()
+
+
+class FileStorage(Storage):
+    """Keeps a node's state in the `RecordFile` <node>.raft, whose records are, in this order:
+
+        {"format": 1, "node": "n0", "nodes": ["n0", "n1", "n2"]}
+        {"chunk": "..."}                                           for each chunk of the snapshot
+        {"snapshot": [term, index]}                                the snapshot's last entry
+        {"state": [...], "after": 7, "entries": [...]}             for each turn that changed them
+
+    A new snapshot goes into a new file, which replaces the old one when it is complete. If any
+    operation fails, the node exits, because nobody knows then what is on the disk.
+    """
+
+    def __init__(self, folder: Path, node_id: str, node_ids: list[str]) -> None:
+        self.path = folder / f"{node_id}.raft"
+        self.new_path = folder / f"{node_id}.raft.new"
+        self.header = {"format": FILE_FORMAT, "node": node_id, "nodes": node_ids}
+        self.file: RecordFile | None = None  # None while the node has no intact file
+        self.new_file: RecordFile | None = None  # while a snapshot is being added
+        self.saved_state: HardState | None = None
+        self.saved_snapshot: Snapshot | None = None
+
+    def load(self) -> tuple[HardState, Log] | None:
+        """Locks the node's file and reads it. Raises DamageError, and then has not changed it."""
         with self.exit_on_error():
-            self.folder.mkdir(parents=True, exist_ok=True)
-            self.read_counter()
-            if self.path.exists() and not os.access(self.path, os.R_OK | os.W_OK):
-                raise PermissionError("permission denied")  # SQLite's error would look like damage
-            if self.commits:
-                return self.load()
-            self.create()
-            return HardState(), Log(), IncomingSnapshot()
+            self.lock()
+            if not self.exists():
+                return None
+            file = RecordFile(open(self.path, "r+b"))  # noqa: SIM115
+            state, log = self.parse(file.read())
+            file.drop_torn_record()
+            sync_folder(self.path.parent)  # the last process may have been killed after a rename
+        self.file, self.saved_state, self.saved_snapshot = file, state, log.snapshot
+        return state, log
 
-    def create(self) -> None:
-        """Starts an empty database. The counter comes first: a database without it is damaged."""
-        self.salt = int.from_bytes(os.urandom(4), "big")  # ties all rows to this counter file
-        self.snapshot_slot = self.snapshot_chunks = self.snapshot_index = self.snapshot_size = 0
-        self.write_counter(sync=True)
-        db = self.connect()
-        for table in self.TABLES:
-            db.execute(f"CREATE TABLE IF NOT EXISTS {table} {self.COLUMNS}")
+    def lock(self) -> None:
+        """Creates the folder if necessary, and keeps other processes away from the node's file."""
+        folder = self.path.parent
+        folder.mkdir(parents=True, exist_ok=True)
+        for ancestor in folder.parents:
+            if os.access(ancestor, os.R_OK | os.W_OK):  # a node may have created a folder in it
+                sync_folder(ancestor)
+        self.lock_file = open(self.path.with_suffix(".lock"), "ab")  # noqa: SIM115
+        fcntl.flock(self.lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
-    def load(self) -> tuple[HardState, Log, IncomingSnapshot]:
-        try:
-            # Read-only, because closing any other connection would rewrite a damaged file.
-            uri = f"{self.path.as_uri()}?mode=ro"
-            with closing(sqlite3.connect(uri, uri=True, timeout=0)) as db:
-                stored = self.read_state(db)
-            self.connect()
-            return stored
-        except (sqlite3.Error, ValueError, MemoryError) as error:
-            if any(text in str(error) for text in ("locked", "unable to open", "I/O", "is full")):
-                raise  # the data may be intact
-            raise DamageError(" ".join(str(error).split())) from None
-
-    def read_state(self, db: sqlite3.Connection) -> tuple[HardState, Log, IncomingSnapshot]:
-        if db.execute("PRAGMA integrity_check").fetchone() != ("ok",):
-            raise DamageError("it fails SQLite's integrity check")
-        schema = sorted(db.execute("SELECT CAST(sql AS TEXT) FROM sqlite_master"), key=str)
-        if schema != [(f"CREATE TABLE {table} {self.COLUMNS}",) for table in self.TABLES]:
-            raise DamageError("its schema has changed")
-        state = self.get(db, "state", 0)
-        if state["commits"] < self.commits:
-            raise DamageError(f"it has only {state['commits']} of {self.commits} commits")
-        if state["setup"] != self.setup:
+    def exists(self) -> bool:
+        """Whether the node has a file. Unlike Path.exists, this never hides an error."""
+        names = os.listdir(self.path.parent)
+        if (database := self.path.with_suffix(".db")).name in names:
             raise SystemExit(
-                f"{self.path} was written for [format, nodes] {state['setup']}, not for "
-                f"{self.setup}. Run the same nodes as before, or use another --data-dir."
+                f"{database} was written by an earlier raft.py, and this one cannot read it. "
+                "Run that version, or use another --data-dir."
             )
-        if state["file"] != self.path.name:
-            raise DamageError(f"it is a copy of {state['file']}")
-        self.commits = state["commits"]
-        self.snapshot_slot, self.snapshot_chunks, self.snapshot_size = state["snapshot"]
-        snapshot = IncomingSnapshot()
-        for offset in range(self.snapshot_chunks):
-            snapshot.add(self.get(db, "chunk", 2 * offset + self.snapshot_slot))
-        self.snapshot_index = snapshot.last_index
-        log = Log(snapshot.last_index, snapshot.last_term)
-        for index in range(log.base + 1, state["last_index"] + 1):
-            log.append(Entry.from_json(*self.get(db, "entry", index)))
-        log.saved_index = log.last_index
-        hard = HardState(*state["hard_state"])
-        cluster, (term, index) = ClusterId(*hard.cluster), hard.catch_up_position
-        return hard._replace(cluster=cluster, catch_up_position=(term, index)), log, snapshot
+        return self.path.name in names
 
-    def connect(self) -> sqlite3.Connection:
-        db = self.db = sqlite3.connect(self.path, timeout=0, check_same_thread=False)
-        db.execute("PRAGMA locking_mode = exclusive")  # no other process may use the file
-        db.execute("PRAGMA journal_mode = wal")  # a commit is one write and one sync
-        db.execute("PRAGMA synchronous = full")
-        db.execute("BEGIN IMMEDIATE")  # fails now if the file is not writable
-        self.saved: object = None  # what the last commit wrote
-        self.saved_base = 0
-        return db
+    def parse(self, records: Iterable[Body]) -> tuple[HardState, Log]:
+        state, log, chunks = None, Log(), []
+        for record in records:
+            match record:
+                case {"format": _}:
+                    self.check_header(record)
+                case {"chunk": chunk}:
+                    chunks.append(chunk)
+                case {"snapshot": last}:
+                    log = Log(Snapshot(Position(*last), tuple(chunks)))
+                case {"state": [term, vote, cluster_id, floor], "after": index, "entries": entries}:
+                    state = HardState(term, vote, cluster_id, floor and Position(*floor))
+                    log.replace_after(index, [Entry(*entry) for entry in entries])
+        if state is None:
+            raise DamageError("it ends before the node's state")
+        log.mark_saved()
+        return state, log
 
-    def save(self, hard_state: HardState, log: Log) -> None:
-        """Commits the hard state, the changes to the log, and this turn's snapshot chunks."""
-        assert self.db
-        summary = hard_state, log.base, log.last_index
-        is_unchanged = summary == self.saved and log.saved_index == log.last_index
-        if is_unchanged and not self.db.in_transaction:
-            return
+    def check_header(self, header: Body) -> None:
+        if header | {"node": self.header["node"]} != self.header:
+            raise SystemExit(
+                f"{self.path} was written for {encode(header)}, not for {encode(self.header)}. "
+                "Run the same nodes as before, or use another --data-dir."
+            )
+        if header != self.header:
+            raise DamageError(f"it is a copy of the file of {header['node']}")
+
+    def save(self, state: HardState, log: Log) -> None:
+        if self.file is None or log.snapshot is not self.saved_snapshot:
+            with self.exit_on_error():
+                self.replace_file(state, log)
+        elif state != self.saved_state or log.saved_index < log.last_index:
+            with self.exit_on_error():
+                self.file.append(self.changes(state, log, after=log.saved_index))
+        self.saved_state, self.saved_snapshot = state, log.snapshot
+
+    @staticmethod
+    def changes(state: HardState, log: Log, after: int) -> Body:
+        return {"state": state, "after": after, "entries": log.after(after)}
+
+    def add_chunk(self, number: int, chunk: str) -> None:
         with self.exit_on_error():
-            first = log.saved_index + 1
-            self.put("entry", enumerate(log.between(first, log.last_index), first))
-            if log.base != self.saved_base:
-                self.db.execute("DELETE FROM entry WHERE id <= ?", (log.base,))
-            self.commits += 1
-            state = {
-                "setup": self.setup,
-                "file": self.path.name,
-                "commits": self.commits,
-                "hard_state": hard_state,
-                "last_index": log.last_index,
-                "snapshot": [self.snapshot_slot, self.snapshot_chunks, self.snapshot_size],
-            }
-            self.put("state", [(0, state)])
-            self.db.commit()
-            self.write_counter(sync=self.commits == 1)  # 0 must mean that there is no state
-        self.saved, self.saved_base, log.saved_index = summary, log.base, log.last_index
+            if self.new_file is None or number == 0:
+                self.new_file = self.create_new_file()
+            self.new_file.append({"chunk": chunk})
 
-    def save_chunk(self, chunk: Body) -> None:
-        """Writes a chunk of a new snapshot. With its last chunk, it replaces the old snapshot."""
-        slot, offset = 1 - self.snapshot_slot, chunk["offset"]
-        with self.exit_on_error():
-            self.put("chunk", [(2 * offset + slot, chunk)])
-        if chunk["done"]:
-            self.snapshot_slot, self.snapshot_chunks = slot, offset + 1
-            self.snapshot_index = chunk["last_index"]
-            self.snapshot_size = offset * CHUNK_SIZE + chunk["size"]
+    def create_new_file(self) -> RecordFile:
+        if self.new_file:
+            self.new_file.close()  # its snapshot was abandoned
+        file = RecordFile(open(self.new_path, "wb"))  # noqa: SIM115
+        file.append(self.header)
+        return file
 
-    def set_aside(self) -> Path:
-        """Moves the node's files into a new folder, which it returns, and starts without state."""
-        with self.exit_on_error():
-            if self.db:
-                self.db.close()
-            names = (self.path.with_suffix(f".damaged-{number}") for number in count(1))
-            aside = next(name for name in names if not name.exists())
-            aside.mkdir()
-            # The counter goes last, so that a crash in between is detected as damage again.
-            for path in (*self.database_files(), self.counter_path):
-                if path.exists():
-                    path.rename(aside / path.name)
-            self.commits = 0
-            self.create()
-        return aside
+    def replace_file(self, state: HardState, log: Log) -> None:
+        """Completes the new file, and renames it into place."""
+        file = self.new_file or self.create_new_file()  # the initial snapshot has no chunks
+        file.append({"snapshot": log.snapshot.last})
+        file.append(self.changes(state, log, after=log.snapshot.last.log_index))
+        if self.file:
+            self.file.close()
+        elif self.exists():
+            self.set_damaged_file_aside()
+        os.rename(self.new_path, self.path)
+        sync_folder(self.path.parent)
+        self.file, self.new_file = file, None
 
-    def database_files(self) -> list[Path]:
-        return [Path(f"{self.path}{suffix}") for suffix in ("", "-wal", "-shm")]
-
-    def put(self, table: str, rows: Iterable[tuple[int, Any]]) -> None:
-        assert self.db
-        texts = ((id, encode(value).encode()) for id, value in rows)
-        values = [(id, self.checksum(table, id, text), text) for id, text in texts]
-        self.db.executemany(f"REPLACE INTO {table} VALUES (?, ?, ?)", values)
-
-    def get(self, db: sqlite3.Connection, table: str, id: int) -> Any:
-        row = db.execute(f"SELECT crc, json FROM {table} WHERE id = ?", (id,)).fetchone()
-        if not (row and type(row[1]) is bytes and row[0] == self.checksum(table, id, row[1])):
-            raise DamageError(f"row {id} of the table {table} is missing or has a wrong checksum")
-        return json.loads(row[1])
-
-    def checksum(self, table: str, id: int, text: bytes) -> int:
-        return crc32(text, crc32(f"{table} {id}".encode(), self.salt))
-
-    def counter_line(self) -> bytes:
-        line = b"%08x %016x" % (self.salt, self.commits)
-        return b"%s %08x\n" % (line, crc32(line))
-
-    def read_counter(self) -> None:
-        """Reads `salt` and `commits`. There are no commits if the node has no files."""
-        line = self.counter_path.read_bytes() if self.counter_path.exists() else b""
-        if not line and not any(path.exists() for path in self.database_files()):
-            return
-        with suppress(ValueError):
-            self.salt, self.commits, _ = (int(word, 16) for word in line.split())
-        if line != self.counter_line():
-            raise DamageError(f"{self.counter_path.name} is missing or has a wrong checksum")
-        if self.commits and not self.path.exists():
-            raise DamageError("it is missing")
-
-    def write_counter(self, sync: bool) -> None:
-        file = os.open(self.counter_path, os.O_WRONLY | os.O_CREAT, 0o644)  # without truncating it
-        try:
-            os.write(file, self.counter_line())
-            if sync:
-                os.fsync(file)
-        finally:
-            os.close(file)
+    def set_damaged_file_aside(self) -> None:
+        folders = (self.path.with_suffix(f".damaged-{number}") for number in count(1))
+        folder = next(folder for folder in folders if not folder.exists())
+        folder.mkdir()
+        os.rename(self.path, folder / self.path.name)
 
     @contextmanager
     def exit_on_error(self) -> Iterator[None]:
-        """Exits if the block fails: nobody knows then what is on the disk."""
         try:
             yield
-        except (sqlite3.Error, OSError) as error:
-            hint = "Check that the disk has space, and that no other user or node has the file."
+        except BlockingIOError:
+            hint = "Stop it, or use another --data-dir."
+            raise SystemExit(f"{self.path} is locked by another process. {hint}") from None
+        except OSError as error:
+            hint = "Check that the disk works, has space, and is writable."
             raise SystemExit(f"{self.path} cannot be used: {error}. {hint}") from None
 
 
-# The rest of the state machine: transactions, JSON equality, and an immutable dict
+def sync_folder(folder: Path) -> None:
+    """Makes the names in a folder durable."""
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+# In seconds
+PROBE_INTERVAL = 0.1
+FIRST_PROBE_DELAY = 1.0
+MAX_INIT_DELAY = 5.0  # Maelstrom waits 10 s for init_ok
+
+
+class Status(NamedTuple):
+    """A node's reply to a probe. The last three fields are set only if the node runs Raft."""
+
+    process_id: int  # random, so that a restart shows
+    is_damaged: bool  # whether it found its file damaged, and has not recovered yet
+    cluster_id: int | None = None
+    term: int = 0
+    position: Position | None = None  # where its log ends; None until it has caught up
+
+
+class Recovery:
+    """Works out a safe state for a node that has none.
+
+    The node cannot tell a new cluster from a lost disk. It may have voted or acknowledged entries,
+    and any peer may still count on that. So it asks *all* peers, much as in Viewstamped Replication
+    (Liskov and Cowling 2012, section 4.3):
+
+    1. It probes its peers in rounds. A round ends when each has replied to one of its probes.
+    2. A leader that is probed forgets what the node has acknowledged (`Startup.on_probe`).
+    3. It decides only after two consecutive rounds with the same process ids. One is not enough,
+       because the peers reply at different times. Of five nodes:
+
+           this node acknowledges entry 9, and loses its disk
+           n1, n2 and n3 report logs that end at entry 8
+           n1 gets entry 9, and the leader n0 commits it, counting the old acknowledgement
+           n0 loses its disk too, so it reports no log, and the round ends without entry 9
+
+       After the first round, no leader counts the node's old acknowledgements any more, so the
+       second round finds every entry that they helped to commit. If a peer restarts in between, the
+       same problem can arise from that peer's old acknowledgements, so the node starts over.
+    4. If nobody has a term or a damaged file, the cluster is new (`first_state`).
+    5. Otherwise, it assumes the worst about what it has forgotten (`recovered_state`).
+    6. If neither is possible yet, it goes on probing.
+    """
+
+    def __init__(self, node: Node, is_damaged: bool, on_done: Callable[[HardState], None]) -> None:
+        self.node, self.is_damaged, self.on_done = node, is_damaged, on_done
+        self.replies: dict[str, Status] = {}  # of the current round, by peer
+        self.previous_ids: dict[str, int] | None = None  # the process ids in the round before
+        self.highest_term = 0  # in all rounds: a peer may lose its term after it has replied
+        self.has_started = self.has_warned = False
+
+    def start(self) -> None:
+        """Starts probing, unless it has started already."""
+        if not self.has_started:
+            self.has_started = True
+            self.timer = self.node.every(PROBE_INTERVAL, self.probe)
+            self.probe()
+
+    def probe(self) -> None:
+        """Probes the peers that have not replied in this round."""
+        for peer in self.node.other_node_ids:
+            if peer not in self.replies:
+                on_reply = partial(self.on_reply, self.replies)
+                self.node.rpc(peer, {"type": "probe"}, on_reply, timeout=MAX_TIMEOUT)
+        if not self.node.other_node_ids:
+            self.end_round()
+
+    def on_reply(self, replies: dict[str, Status], msg: Message) -> None:
+        if replies is self.replies and msg["body"]["type"] != "error":  # else its round is over
+            status = replies[msg["src"]] = from_body(Status, msg["body"])
+            self.highest_term = max(self.highest_term, status.term)
+            if len(replies) == len(self.node.other_node_ids):
+                self.end_round()
+
+    def end_round(self) -> None:
+        replies, self.replies = self.replies, {}
+        process_ids = {peer: status.process_id for peer, status in replies.items()}
+        previous_ids, self.previous_ids = self.previous_ids, process_ids
+        if process_ids != previous_ids:
+            self.probe()
+        elif state := self.decide([replies[peer] for peer in self.node.other_node_ids]):
+            self.timer.cancel()
+            self.on_done(state)
+
+    def decide(self, peers: list[Status]) -> HardState | None:
+        is_any_damaged = self.is_damaged or any(peer.is_damaged for peer in peers)
+        cluster_ids = [peer.cluster_id for peer in peers if peer.cluster_id is not None]
+        if self.highest_term == 0 and not is_any_damaged:
+            return self.first_state(cluster_ids)
+        positions = [Position(*peer.position) for peer in peers if peer.position]
+        return self.recovered_state(cluster_ids, positions)
+
+    def first_state(self, cluster_ids: list[int]) -> HardState | None:
+        """Joins a new cluster. The first node chooses its id, and the others wait for that."""
+        if cluster_ids:
+            return HardState(term=0, voted_for=None, cluster_id=cluster_ids[0])
+        if self.node.node_id == self.node.node_ids[0]:
+            return HardState(term=0, voted_for=None, cluster_id=self.node.random.getrandbits(48))
+        return None
+
+    def recovered_state(
+        self, cluster_ids: list[int], positions: list[Position]
+    ) -> HardState | None:
+        """Rejoins a cluster, given the log positions of the peers that have their state.
+
+        If those peers overlap with every majority, the best of their logs has all committed
+        entries. That becomes the vote floor: the node votes as if it had that log.
+        """
+        node_count = len(self.node.node_ids)
+        if len(positions) <= node_count - majority(node_count):
+            self.warn(f"only {len(positions)} of {node_count} nodes have the cluster's state")
+            return None
+        if len(set(cluster_ids)) > 1:
+            self.warn("the other nodes have files of different clusters")
+            return None
+        voted_for = self.node.node_id  # it may have voted in this term, so it must not again
+        return HardState(self.highest_term, voted_for, cluster_ids[0], vote_floor=max(positions))
+
+    def warn(self, problem: str) -> None:
+        if not self.has_warned:
+            self.has_warned = True
+            self.node.log(
+                f"cannot recover yet: {problem}, so acknowledged writes could be lost. If this "
+                "persists, restore their files, or start all nodes with an empty --data-dir"
+            )
+
+
+class Startup:
+    """Starts a server with its stored state, or else with the one that `Recovery` works out.
+
+    It also answers the probes of peers that have no state.
+    """
+
+    def __init__(self, server: ReplicatedServer, folder: Path | None) -> None:
+        self.server, self.node, self.folder = server, server.node, folder
+        self.storage = Storage()
+        self.process_id = self.node.random.getrandbits(48)
+        self.is_damaged = False
+        self.recovery: Recovery | None = None
+        self.node.on_init(self.load)
+        self.node.on("probe", self.on_probe)
+
+    def load(self) -> None:
+        if self.folder is None:
+            self.node.log("state is in memory only; use --data-dir to keep it across restarts")
+            self.recover()
+            return
+        storage = self.storage = FileStorage(self.folder, self.node.node_id, self.node.node_ids)
+        try:
+            stored = storage.load()
+        except DamageError as error:
+            self.on_damage(f"{storage.path} is damaged: {error}")
+            return
+        self.node.log(f"state is stored in {storage.path}")
+        if stored:
+            self.server.start(storage, *stored)
+        else:
+            self.recover()
+
+    def on_damage(self, problem: str) -> None:
+        if not self.node.other_node_ids:
+            hint = "Restore it from a backup, or start with an empty --data-dir."
+            raise SystemExit(f"{problem}. There is no peer to recover from. {hint}")
+        self.node.log(f"{problem}. It will be moved to a subfolder once the node has recovered")
+        self.is_damaged = True
+        self.recover()
+
+    def recover(self) -> None:
+        node, server = self.node, self.server
+        node.log("has no state yet; to start or to recover, it needs a reply from every node")
+        # Maelstrom injects no faults before init_ok, so none can prevent the first start.
+        node.delay_init_ok(lambda: server.raft and server.raft.role.leader, MAX_INIT_DELAY)
+        self.recovery = Recovery(node, self.is_damaged, self.on_recovered)
+        # Maelstrom starts the first node last, and mutes a node that sends to one that does not
+        # exist yet. So the others wait until they are probed, or for a while.
+        if node.node_id == node.node_ids[0]:
+            self.recovery.start()
+        else:
+            node.after(FIRST_PROBE_DELAY, self.recovery.start)
+
+    def on_recovered(self, state: HardState) -> None:
+        self.recovery, self.is_damaged = None, False
+        raft = self.server.start(self.storage, state, Log())
+        if state.vote_floor:
+            raft.note("follower, recovered from its peers")
+        elif self.node.node_id == self.node.node_ids[0]:
+            raft.become_pre_candidate()  # a new cluster has no leader to wait for
+
+    def on_probe(self, msg: Message) -> None:
+        require_peer(self.node, msg)
+        status = Status(self.process_id, self.is_damaged)
+        if raft := self.server.raft:
+            if isinstance(raft.role, Leader):
+                raft.role.forget(msg["src"])
+            position = raft.log.last if raft.has_caught_up() else None
+            status = status._replace(cluster_id=raft.cluster_id, term=raft.term, position=position)
+        self.node.reply(msg, {"type": "probe_res", **status._asdict()})
+        if self.recovery:
+            self.recovery.start()
+
+
+# ==================================================================================================
+# Part 5: helpers
+# ==================================================================================================
+
+# Limits on clients. Sizes are in bytes of JSON.
+MAX_REQUEST_SIZE = 100_000
+MAX_VALUE_SIZE = 100_000
+MAX_REPLY_SIZE = 500_000
+MAX_TXN_LENGTH = 1_000
+MAX_NESTING = 100  # levels of lists and objects; Python's json module fails near 1,000
+MAX_INTEGER_KEY = 2**64  # larger ones could all be given the same hash
 
 
 def transact(state: Map, txn: list[Any]) -> tuple[Map, Body]:
@@ -1541,7 +2003,7 @@ def transact(state: Map, txn: list[Any]) -> tuple[Map, Body]:
                 text = f"the list at key {k!r:.100} would exceed {MAX_VALUE_SIZE:,} bytes"
                 return state, RPCError.abort(text).to_json()
         else:
-            text = f"cannot append to key {k!r:.100}: its value {old!r:.100} is not a list"
+            text = f"cannot append to key {k!r:.100}: its value {brief(old)} is not a list"
             return state, RPCError.malformed_request(text).to_json()
         results.append([f, k, v])
         size += len(encode(results[-1])) + 1
@@ -1560,6 +2022,13 @@ def json_equal(a: Any, b: Any) -> bool:
     if type(a) is dict:
         return all(json_equal(a[key], b[key]) for key in a)
     return (type(a) is bool) == (type(b) is bool)
+
+
+def brief(value: Any) -> str:
+    """Formats a value for an error message, in a time that does not depend on its size."""
+    if type(value) in CONTAINERS and value:
+        return "[...]" if type(value) is list else "{...}"
+    return f"{value[:100] if type(value) is str else value!r:.100}"
 
 
 TrieNode = Any  # a leaf (a dict of up to 64 items), or a branch (a list of 32 nodes)
@@ -1614,8 +2083,22 @@ class Trie(Mapping[Any, Any]):
         return node
 
 
+class TrieBuilder:
+    """Builds a large Trie in steps. Nobody else has its nodes yet, so it need not copy them."""
+
+    def __init__(self) -> None:
+        self.root: TrieNode = {}
+
+    def update(self, pairs: Iterable[tuple[Any, Any]]) -> None:
+        for key, value in pairs:
+            self.root = trie_insert(self.root, key, value, in_place=True)
+
+    def build(self) -> Trie:
+        return Trie(self.root)
+
+
 def trie_insert(root: TrieNode, key: Any, value: Any, in_place: bool = False) -> TrieNode:
-    """Returns the root of a trie with this item. `in_place` is only for a trie being built."""
+    """Returns the root of a trie with this item. Only `TrieBuilder` may pass `in_place`."""
     key = (key,) if type(key) is bool else key
     top = [root]  # lets the root be replaced like any other node
     parent, slot, shift = top, 0, 0
@@ -1639,42 +2122,52 @@ CONTAINERS = (list, dict)
 encode_sorted = json.JSONEncoder(separators=(",", ":"), sort_keys=True, check_circular=False).encode
 
 
+class Request(NamedTuple):
+    """A client's request that is known to be valid."""
+
+    client: str
+    op: Body  # with its msg_id, and without unknown fields
+    digest: str | None  # of the client and the op, so a retry has the same; None if it only reads
+    size: int  # in bytes
+
+
 def parse_request(msg: Message) -> Request:
-    """Returns a client's request without unknown fields. Raises error 12 if it is malformed."""
+    """Raises error 12 if a request is malformed. Applying any other request cannot raise."""
     client, body = msg["src"], msg["body"]
     op = {"type": body["type"], "msg_id": body.get("msg_id")}
-    for field in FIELDS[body["type"]]:
-        if field not in body:
-            raise RPCError.malformed_request(f"the field '{field}' is missing")
-        op[field] = body[field]
-        if type(op[field]) in CONTAINERS:
-            check_extent(field, op[field])
+    for name in FIELDS[body["type"]]:
+        if name not in body:
+            raise RPCError.malformed_request(f"the field '{name}' is missing")
+        op[name] = body[name]
+        if type(op[name]) in CONTAINERS:
+            check_extent(name, op[name])  # first, since the later steps recurse
     if op["type"] == "txn":
         check_txn(op["txn"])
     else:
         check_key(op["key"])
-    if op["type"] == "read":  # the most common request is neither logged nor cached
-        size, digest = len(f"{client!a}{op['key']!a}"), ""
+    if op["type"] == "read":  # the most common request is spared the serialization
+        digest, size = None, len(f"{client!a}{op['key']!a}")
     else:
-        text = encode_sorted([client, op])
-        size, digest = len(text), blake2b(text.encode(), digest_size=12).hexdigest()
+        text = encode_sorted([client, op]).encode()
+        only_reads = op["type"] == "txn" and all(f == "r" for f, _, _ in op["txn"])
+        digest, size = None if only_reads else blake2b(text, digest_size=12).hexdigest(), len(text)
     if size > MAX_REQUEST_SIZE:
-        text = f"the request has {size:,} bytes; the limit is {MAX_REQUEST_SIZE:,}"
-        raise RPCError.malformed_request(text)
-    return Request(client, op, size, digest)
+        problem = f"the request has {size:,} bytes; the limit is {MAX_REQUEST_SIZE:,}"
+        raise RPCError.malformed_request(problem)
+    return Request(client, op, digest, size)
 
 
-def check_extent(field: str, value: Any) -> None:
+def check_extent(name: str, value: Any) -> None:
     """Rejects a list or an object that is too deep or too large, without reading all of it."""
     level, items = [value], 0
     for _ in range(MAX_NESTING):
         items += sum(map(len, level))
         if items > MAX_REQUEST_SIZE:
-            raise RPCError.malformed_request(f"'{field}' has over {MAX_REQUEST_SIZE:,} bytes")
+            raise RPCError.malformed_request(f"'{name}' has over {MAX_REQUEST_SIZE:,} bytes")
         parts = chain.from_iterable(each.values() if type(each) is dict else each for each in level)
         if not (level := [part for part in parts if type(part) in CONTAINERS]):
             return
-    raise RPCError.malformed_request(f"'{field}' is nested over {MAX_NESTING} levels deep")
+    raise RPCError.malformed_request(f"'{name}' is nested over {MAX_NESTING} levels deep")
 
 
 def check_key(key: Any) -> None:
@@ -1696,24 +2189,79 @@ def check_txn(txn: Any) -> None:
                 raise RPCError.malformed_request(text)
 
 
+T = TypeVar("T", bound=NamedTuple)
+
+
+def from_body(cls: type[T], body: Body) -> T:
+    """Returns the fields of a peer's message as a named tuple."""
+    return cls._make(body[name] for name in cls._fields)
+
+
+# The program
+
+
 def configure_gc() -> None:
     """Avoids full collections, which would stall a large store. Its data has no cycles."""
     gc.set_threshold(20_000, 1, 1_000_000)
 
 
 def main() -> None:
-    parser = ArgumentParser(description=__doc__, formatter_class=RawDescriptionHelpFormatter)
+    """Runs one node of the store.
+
+    Operations are linearizable, and transactions strictly serializable. In addition:
+    1. No request can take the cluster down. A request or a stored value may have 100 kB of ASCII
+       JSON and 100 levels, a key 64 bits if it is an integer, and a transaction 1,000 operations.
+       It may return 500 kB, counting each list that it appends to. Beyond that, the reply is a
+       definite error.
+    2. Retries and pipelining are safe. A request that writes, sent again unchanged and to any node,
+       takes effect once and gets the original reply, as long as that is among the last 8 MB of
+       replies to all clients (28,000 writes). A retried read reads again. Error 11 describes only
+       the attempt that got it.
+    3. Values compare as JSON: true is not 1, but 1 equals 1.0.
+    4. Safety does not depend on clocks. A node that is cut off from the majority serves no read.
+    5. Damage is detected. A damaged file, or one from another cluster, is never served or
+       replicated. A node with another cluster's file is refused until that file is removed.
+    6. A node that lost its state repairs itself from its peers. All must be reachable for that, and
+       more than nodes - majority must have their state. A single node with a damaged file exits.
+    7. Snapshots do not stall the node, and keep memory and disk within a few times the sum of 20 MB
+       and the largest size that the data has had.
+
+    Limits:
+    - The set of nodes is fixed, and all data must fit in memory.
+    - A flood of expensive requests delays other clients, and can make their writes fail with an
+      indefinite error.
+    - A line is parsed before its size is checked, so it must fit in memory. If Python cannot parse
+      it, it gets no reply.
+    - A round trip must take less than 10 s.
+    - A client's name and msg_id identify a request, also across restarts, so a second run of
+      Maelstrom needs an empty --data-dir.
+    - The first start needs every node. If the first node loses its state in the middle of it,
+      another may be left with the wrong cluster id.
+    - A node counts as having lost its state until it has joined the cluster, or has caught up.
+    - If every node that has seen a term loses its state, the cluster starts empty.
+    - Checksums detect accidents, not forgery. A file that was replaced by an older copy looks
+      intact. So do the files of one other cluster, if half of the nodes or more have them.
+    - Damage to a node's very last record, together with a power loss, looks like a torn write.
+    """
+    parser = ArgumentParser(description=getdoc(main), formatter_class=RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--unreplicated", action="store_true", help="run the tutorial's first chapter: no Raft")
     add("--data-dir", help="folder for the node's files; default: $MAELSTROM_DATA_DIR, if set")
     add("--in-memory", action="store_true", help="write no files, even if a folder is given")
-    add("--lease-reads", action="store_true", help="faster reads, which trust the clocks")
     parser.set_defaults(data_dir=os.environ.get("MAELSTROM_DATA_DIR") or None)
     args = parser.parse_args()
     configure_gc()
-    storage = None if args.in_memory or args.data_dir is None else Storage(args.data_dir)
-    server = Server() if args.unreplicated else Raft(None, storage, args.lease_reads)
-    server.node.main()
+
+    node = Node()
+    node.fail_stop = True  # Raft tolerates a node that stops, but not one that is half-updated
+    if args.unreplicated:
+        Server(node)
+    elif args.in_memory or args.data_dir is None:
+        Startup(ReplicatedServer(node), folder=None)
+    else:
+        # Maelstrom starts nodes in a temporary folder, but leaves $PWD as the user had it.
+        Startup(ReplicatedServer(node), Path(os.environ.get("PWD", "."), args.data_dir).absolute())
+    node.main()
 
 
 if __name__ == "__main__":

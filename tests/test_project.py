@@ -90,6 +90,15 @@ def test_the_front_page_quotes_map_apply() -> None:
     assert all(line.strip() in source for line in quote.splitlines())
 
 
+def test_the_front_page_gives_the_lines_of_each_part() -> None:
+    lines = (ROOT / "raft.py").read_text().splitlines()
+    # Each part begins with a rule, one line above its title.
+    starts = [number for number, line in enumerate(lines) if re.match(r"# Part \d: ", line)]
+    ends = [*(start - 1 for start in starts[1:]), len(lines)]
+    rows = [f"[{a}-{b}](raft.py#L{a}-L{b})" for a, b in zip(starts, ends, strict=True)]
+    assert re.findall(r"^\| (\S+raft.py#\S+) \|", FRONT_PAGE, re.MULTILINE) == rows
+
+
 def test_the_go_example_works(tmp_path: Path) -> None:
     if not shutil.which("go"):
         pytest.skip("go is not installed")

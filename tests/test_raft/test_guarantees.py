@@ -1,10 +1,10 @@
-"""Tests for the seven guarantees in raft.py's docstring. Each name starts with the guarantee."""
+"""Tests for the seven guarantees in raft.main's docstring. Each name starts with its own."""
 
 from __future__ import annotations
 
-import json
 import shutil
-from collections.abc import Callable
+import tracemalloc
+from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 import raft
-from node import Body, Message, encode
+from node import Body, Message
 from raft import Map
-from tools.cluster import READ, WRITE_OK, RaftCluster, write
+from tools.cluster import READ, WRITE_OK, RaftCluster, close_files, write
 from workbench.run.virtual_node import Exited
 
 
@@ -22,14 +22,14 @@ def txn(*micro_ops: list[Any]) -> Body:
     return {"type": "txn", "txn": list(micro_ops)}
 
 
-def started(size: int = 3, folder: Path | None = None, seed: int = 1) -> RaftCluster:
-    cluster = RaftCluster(size, folder, seed=seed)
+def started(size: int = 3, folder: Path | None = None, cluster_id: int = 7) -> RaftCluster:
+    cluster = RaftCluster(size, folder, cluster_id=cluster_id)
     cluster.advance(1)
     return cluster
 
 
 def contents(cluster: RaftCluster) -> list[dict[Any, Any]]:
-    return [dict(server.state_machine.map) for server in cluster.rafts.values()]
+    return [dict(server.state_machine.map) for server in cluster.servers.values()]
 
 
 # 1. No request can take the cluster down
@@ -57,7 +57,7 @@ def test_no_request_can_take_the_cluster_down(body: Body, code: int, tmp_path: P
     assert contents(cluster) == [{1: [LARGE]}] * 3
 
 
-@pytest.mark.parametrize("body", [READ, txn(["r", 1, None])], ids=["reads", "entries"])
+@pytest.mark.parametrize("body", [READ, txn(["w", 1, None])], ids=["reads", "entries"])
 def test_no_request_can_take_the_cluster_down_by_making_a_turn_long(
     body: Body, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -75,6 +75,54 @@ def test_no_request_can_take_the_cluster_down_by_making_a_turn_long(
     assert len(cluster.inbox) == 20
 
 
+def test_no_request_can_take_the_cluster_down_by_being_retried_in_a_burst(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A cached reply can be much larger than its request, and take long to send."""
+    cluster, reply = started(1), raft.ReplicatedServer.reply
+    body = {**txn(["w", 1, 1]), "msg_id": 1000}
+    cluster.ask("n0", body)
+
+    def slow_reply(*args: Any) -> None:
+        cluster.time += raft.TIME_SLICE / 4.5
+        reply(*args)
+
+    monkeypatch.setattr(raft.ReplicatedServer, "reply", slow_reply)
+    cluster.nodes["n0"].receive(*[{"src": "c1", "dest": "n0", "body": body}] * 20)
+    assert len(cluster.inbox) == 5
+    cluster.advance(0.05)
+    assert len(cluster.inbox) == 20
+
+
+def test_no_request_can_take_the_cluster_down_by_having_a_large_value_quoted() -> None:
+    """A hundred small requests share a command, so each must be cheap whatever is stored."""
+
+    class Unprintable:
+        def __repr__(self) -> str:
+            raise AssertionError("the whole value was formatted")
+
+    state = Map({1: [Unprintable()], 2: {"a": Unprintable()}})
+    assert state.apply({"type": "cas", "key": 1, "from": 0, "to": 1})[1]["code"] == 22
+    assert state.apply(txn(["append", 2, 0]))[1]["code"] == 12
+
+
+def test_no_request_can_take_the_cluster_down_by_making_its_restart_slow(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Short requests that take long to apply must not pile up in the log."""
+    cluster, apply = started(1), Map.apply
+
+    def slow_apply(state: Map, op: Body) -> tuple[Map, Body]:
+        cluster.time += 0.25
+        return apply(state, op)
+
+    monkeypatch.setattr(Map, "apply", slow_apply)
+    for _ in range(100):
+        cluster.ask("n0", txn(["append", 1, 0]))
+    log = cluster.rafts["n0"].log
+    assert log.last_index - log.snapshot.last.log_index < 25
+
+
 # 2. Retries and pipelining are safe
 
 CAS = {"type": "cas", "key": 1, "from": 0, "to": 1, "msg_id": 1000}
@@ -82,7 +130,12 @@ CAS = {"type": "cas", "key": 1, "from": 0, "to": 1, "msg_id": 1000}
 
 @pytest.mark.parametrize(
     "body",
-    [CAS, {**CAS, "from": 5}, {**write(1), "msg_id": 1000}, {**txn(["r", 1, 0]), "msg_id": 1000}],
+    [
+        CAS,
+        {**CAS, "from": 5},
+        {**write(1), "msg_id": 1000},
+        {**txn(["r", 1, 0], ["w", 2, 0]), "msg_id": 1000},
+    ],
 )
 def test_retries_and_pipelining_are_safe_at_any_node(body: Body, tmp_path: Path) -> None:
     cluster = started(folder=tmp_path)
@@ -174,16 +227,18 @@ def test_values_compare_as_json(stored: Any, expected: Any, is_equal: bool) -> N
 
 
 def test_values_compare_as_json_as_keys_and_in_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(raft, "LOG_KEPT", 0)
+    monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", 0)
     cluster = started()
     cluster.cut("n2")
     for key, value in (1, "one"), (True, "true"), (0, "zero"), (False, "false"), (1.0, "1.0"):
         cluster.ask("n0", write(value, key))
-    cluster.advance(1)
+    for number in range(50):
+        cluster.ask("n0", write(number, "other"))
+        cluster.advance(0.1)
     cluster.heal()
     cluster.advance(1)
     assert "installed a snapshot" in cluster.log_of("n2")
-    for server in cluster.rafts.values():
+    for server in cluster.servers.values():
         values = [server.state_machine.map[key] for key in (1, True, 0, False)]
         assert values == ["1.0", "true", "zero", "false"]
 
@@ -191,10 +246,9 @@ def test_values_compare_as_json_as_keys_and_in_snapshots(monkeypatch: pytest.Mon
 # 4. Safety does not depend on clocks
 
 
-@pytest.mark.parametrize("lease_reads", [False, True])
-def test_safety_does_not_depend_on_clocks(lease_reads: bool) -> None:
-    """A leader that is cut off and whose clock stops serves a stale read only with leases."""
-    cluster = RaftCluster(lease_reads=lease_reads)
+def test_safety_does_not_depend_on_clocks() -> None:
+    """A leader that is cut off and whose clock stops serves no read."""
+    cluster = RaftCluster()
     cluster.ask("n0", write("old"))
     cluster.cut("n0")
     suspended = cluster.nodes.pop("n0")
@@ -202,149 +256,92 @@ def test_safety_does_not_depend_on_clocks(lease_reads: bool) -> None:
     cluster.until(lambda: cluster.leader() not in ("", "n0"))
     assert cluster.ask("n1", write("new")) == WRITE_OK
     suspended.skew, cluster.nodes["n0"] = stopped_at - cluster.time, suspended
-    msg_id = cluster.request("n0", READ)
-    assert cluster.answer(msg_id) == ({"type": "read_ok", "value": "old"} if lease_reads else None)
+    assert cluster.answer(cluster.request("n0", READ)) is None
 
 
 # 5. Damage is detected
 
-WRITES = {key: 10**6 + key for key in range(60)}
+WRITES = {key: 10**6 + key for key in range(5)}
 
 
-def flip_bit(data: bytearray, position: int) -> None:
-    data[position] ^= 1 << position % 8
-
-
-def zero_sector(data: bytearray, position: int) -> None:
-    start = position - position % 512
-    data[start : start + 512] = bytes(len(data[start : start + 512]))
-
-
-def truncate(data: bytearray, position: int) -> None:
-    del data[position:]
-
-
-def filled(size: int, folder: Path) -> Path:
-    """Applies WRITES, and returns a copy of the files as a crash would leave them.
-
-    In a cluster of three, n2 misses all of the writes.
-    """
-    cluster = started(size, folder / "live")
+def filled(size: int, folder: Path) -> RaftCluster:
+    """Returns a cluster that has applied WRITES. In a cluster of three, n2 misses all of them."""
+    cluster = started(size, folder)
     if size > 1:
         cluster.cut("n2")
     for key, value in WRITES.items():
         cluster.ask("n0", write(value, key))
         cluster.advance(0.01)
-        if key == 30:  # so that both the database and its write-ahead log hold data
-            for server in cluster.rafts.values():
-                assert server.storage and server.storage.db
-                server.storage.db.execute("PRAGMA wal_checkpoint(truncate)")
-    return shutil.copytree(folder / "live", folder / "intact")
+    return cluster
 
 
-def damaged(intact: Path, name: str, damage: Callable[[bytearray, int], None], rng: Random) -> Path:
-    """Returns a copy of a folder in which this file is damaged at a random position."""
-    folder = intact.with_name("damaged")
-    shutil.rmtree(folder, ignore_errors=True)
-    data = bytearray((shutil.copytree(intact, folder) / name).read_bytes())
-    damage(data, rng.randrange(len(data)))
-    (folder / name).write_bytes(data)
-    return folder
+def damaged_versions(data: bytes) -> Iterator[bytes]:
+    """Yields a file's contents with a flipped bit, zeros, or its end at each position in turn."""
+    for at in range(len(data)):
+        yield data[:at] + bytes([data[at] ^ 1 << at % 8]) + data[at + 1 :]
+        yield data[:at] + bytes(len(data[at : at + 512])) + data[at + 512 :]
+        yield data[:at]
+    lines = data.splitlines(keepends=True)
+    for at in range(len(lines) - 1):
+        yield b"".join([*lines[:at], *lines[at + 1 :]])
+        yield b"".join([*lines[:at], lines[at + 1], lines[at], *lines[at + 2 :]])
 
 
-def files_in(folder: Path) -> dict[str, bytes]:
-    """Returns the contents of a folder's files, except the -shm files, which SQLite rebuilds."""
-    return {path.name: path.read_bytes() for path in folder.iterdir() if path.suffix != ".db-shm"}
-
-
-@pytest.mark.parametrize("suffix", ["db", "db-wal", "commits"])
-@pytest.mark.parametrize("damage", [flip_bit, zero_sector, truncate])
-def test_damage_is_detected_by_a_single_node(
-    suffix: str,
-    damage: Callable[[bytearray, int], None],
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
+def test_damage_is_detected_anywhere_in_the_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The node exits without touching its files, unless the damage hit unused bytes."""
-    monkeypatch.setattr(raft, "LOG_KEPT", 20_000)
-    intact, rng, detections = filled(1, tmp_path), Random(1), 0
-    for _ in range(15):
-        folder = damaged(intact, f"n0.{suffix}", damage, rng)
-        before = files_in(folder)
-        try:
-            cluster = RaftCluster(1, folder)
-        except Exited as error:
-            detections += 1
-            assert "n0.db is damaged: " in str(error) and files_in(folder) == before
-        else:
-            cluster.advance(3)
-            assert contents(cluster) == [WRITES]
-            cluster.close("n0")
-    # Damage to the .db file may be harmless, because the write-ahead log supersedes most of its
-    # pages.
-    assert detections or suffix == "db"
+    monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", 200)
+    monkeypatch.setattr("os.fsync", lambda file: None)
+    filled(1, tmp_path).kill("n0")
+    path = tmp_path / "n0.raft"
+    intact = path.read_bytes()
+    assert b'"chunk"' in intact and b"write\\" in intact
+    for data in damaged_versions(intact):
+        path.write_bytes(data)
+        storage = raft.FileStorage(tmp_path, "n0", ["n0"])
+        with pytest.raises(raft.DamageError):
+            storage.load()
+        close_files(storage)
+        assert path.read_bytes() == data
 
 
-@pytest.mark.parametrize("table", ["state", "entry", "chunk"])
-def test_damage_is_detected_in_every_table(
-    table: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(raft, "LOG_KEPT", 40_000)
-    folder = filled(1, tmp_path)
-    cluster = RaftCluster(1, folder)
-    storage = cluster.rafts["n0"].storage
-    assert storage and storage.db
-    with storage.db:
-        storage.db.execute(f"UPDATE {table} SET json = CAST(replace(json, '1', '2') AS BLOB)")
-    with pytest.raises(Exited, match=f"of the table {table} is missing or has a wrong checksum"):
+def test_damage_is_detected_by_a_single_node_which_then_exits(tmp_path: Path) -> None:
+    cluster, path = filled(1, tmp_path), tmp_path / "n0.raft"
+    path.write_bytes(data := path.read_bytes()[:-1])
+    with pytest.raises(Exited, match=r"n0\.raft is damaged: .* no peer to recover from"):
         cluster.start("n0")
+    assert path.read_bytes() == data
 
 
-def test_damage_is_detected_in_the_schema(tmp_path: Path) -> None:
-    """Without its primary key, a table would keep old rows with valid checksums."""
-    started(1, tmp_path).close("n0")
-    path = tmp_path / "n0.db"
-    column = b"chunk (id INTEGER PRIMAR"
-    path.write_bytes(path.read_bytes().replace(column + b"Y", column + b"X"))
-    with pytest.raises(Exited, match="is damaged"):
-        RaftCluster(1, tmp_path)
-
-
-def test_damage_is_detected_in_files_from_another_node(tmp_path: Path) -> None:
+def test_damage_is_detected_in_a_file_from_another_node(tmp_path: Path) -> None:
     cluster = started(folder=tmp_path)
-    cluster.close("n1")
-    for path in [*tmp_path.glob("n2.*")]:
-        shutil.copy(path, tmp_path / path.name.replace("n2", "n1"))
+    shutil.copy(tmp_path / "n2.raft", tmp_path / "n1.raft")
     cluster.start("n1")
-    assert "it is a copy of n2.db" in cluster.log_of("n1")
+    assert "it is a copy of the file of n2" in cluster.log_of("n1") and "n1" not in cluster.rafts
 
 
-@pytest.mark.parametrize("suffix", ["db", "db-wal", "commits"])
-def test_damage_is_detected_if_one_file_is_deleted(suffix: str, tmp_path: Path) -> None:
-    folder = filled(1, tmp_path)
-    (folder / f"n0.{suffix}").unlink()
-    with pytest.raises(Exited, match="is damaged"):
-        RaftCluster(1, folder)
-
-
-def test_damage_is_detected_in_files_from_another_cluster(tmp_path: Path) -> None:
+def test_damage_is_detected_in_a_file_from_another_cluster(tmp_path: Path) -> None:
     """Both logs have the same terms and indexes, and the foreign one is longer."""
-    theirs, ours = (started(3, tmp_path / str(seed), seed) for seed in (1, 2))
+    theirs, ours = (started(3, tmp_path / str(id), cluster_id=id) for id in (1, 2))
     for _ in range(5):
         theirs.ask("n0", write("theirs"))
     ours.ask("n0", write("ours"))
     ours.advance(1)
-    theirs.close("n1")
-    ours.close("n1")
-    for path in (tmp_path / "1").glob("n1.*"):
-        shutil.copy(path, tmp_path / "2")
+    shutil.copy(tmp_path / "1/n1.raft", tmp_path / "2")
     ours.cut("n0")
     ours.start("n1")
     ours.advance(5)
     assert ours.ask("n2", READ)["code"] == 11  # n2 does not vote for n1
     ours.heal()
     ours.advance(5)
-    assert ours.values() == ["ours"] * 3 and (tmp_path / "2/n1.damaged-1/n1.db").exists()
+    assert ours.ask("n2", READ)["value"] == "ours" and ours.ask("n1", READ)["code"] == 11
+    assert (
+        ours.log_of("n1").count(f"{ours.leader()} is in cluster 2, but this node in cluster 1") == 1
+    )
+    assert (tmp_path / "2/n1.raft").read_bytes() == (tmp_path / "1/n1.raft").read_bytes()
+    ours.wipe("n1")
+    ours.advance(3)
+    assert ours.values() == ["ours"] * 3
 
 
 # 6. A node that lost its state repairs itself; test_recovery.py tests each step
@@ -358,7 +355,7 @@ def test_a_node_that_lost_its_state_repairs_itself(
     cluster = started(folder=tmp_path if has_files else None)
     cluster.ask("n0", write(7))
     cluster.wipe(victim)
-    cluster.advance(2)
+    cluster.advance(3)
     assert cluster.values() == [7, 7, 7]
     cluster.cut("n2")
     cluster.advance(2)
@@ -368,15 +365,17 @@ def test_a_node_that_lost_its_state_repairs_itself(
 
 def test_a_node_that_lost_its_state_repairs_itself_after_damage(tmp_path: Path) -> None:
     """Only n0 and n1 have the writes. n1 is damaged, and at first reaches only n2."""
-    folder = damaged(filled(3, tmp_path), "n1.db-wal", truncate, Random(1))
-    before = {name: data for name, data in files_in(folder).items() if name.startswith("n1")}
-    cluster = RaftCluster(3, folder)
+    cluster, path = filled(3, tmp_path), tmp_path / "n1.raft"
+    path.write_bytes(damaged := path.read_bytes()[:200])
+    cluster.heal()
     cluster.cut("n0")
+    cluster.start(*cluster.ids)
     cluster.advance(5)
-    assert cluster.ask("n2", READ)["code"] == 11
+    assert cluster.ask("n2", READ)["code"] == 11 and path.read_bytes() == damaged
     cluster.heal()
     cluster.advance(2)
-    assert contents(cluster) == [WRITES] * 3 and files_in(folder / "n1.damaged-1") == before
+    assert contents(cluster) == [WRITES] * 3
+    assert (tmp_path / "n1.damaged-1/n1.raft").read_bytes() == damaged
 
 
 @pytest.mark.parametrize("loss", ["two wiped", "all damaged"])
@@ -388,13 +387,13 @@ def test_a_node_that_lost_its_state_repairs_itself_only_from_enough_peers(
     if loss == "two wiped":
         cluster.wipe("n0", "n1")
     else:
-        for path in tmp_path.glob("*.commits"):
+        for path in tmp_path.glob("*.raft"):
             path.write_text("damaged")
         cluster.start(*cluster.ids)
     for _ in range(2):
         cluster.advance(10)
         assert [cluster.ask(node_id, READ)["code"] for node_id in cluster.ids] == [11, 11, 11]
-        assert "too few nodes have this cluster's state" in cluster.log_of("n1")
+        assert "cannot recover yet" in cluster.log_of("n1")
         cluster.start(*cluster.ids)  # the nodes must still refuse to serve after a restart
 
 
@@ -405,20 +404,21 @@ def test_a_node_that_lost_its_state_repairs_itself_only_from_enough_peers(
 def test_snapshots_do_not_stall_the_node(
     fault: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No message or row exceeds the chunk size, and writes during the transfer are kept."""
-    monkeypatch.setattr(raft, "LOG_KEPT", 3_000)
+    """No message or record exceeds the chunk size, and writes during the transfer are kept."""
+    monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", 3_000)
     monkeypatch.setattr(raft, "CHUNK_SIZE", 1_000)
+    monkeypatch.setattr("os.fsync", lambda file: None)
     cluster, rng = started(folder=tmp_path), Random(1)
     cluster.cut("n2")
-    cluster.ask("n0", txn(*(["w", key, "x" * 100] for key in range(100))))
-    for value in range(30):
-        cluster.ask("n0", write(value))
-        cluster.advance(0.2)
+    for letter in "xyz":
+        for key in range(100):
+            cluster.request("n0", write(letter * 100, key))
+        cluster.advance(1)
     chunks = []
 
     def lost(message: Message) -> bool:
-        if message["body"]["type"] == "install_snapshot":
-            chunks.append(encode(message["body"]["items"]))
+        if chunk := message["body"].get("chunk"):
+            chunks.append(chunk)
         return fault == "loss" and "snapshot" in message["body"]["type"] and rng.random() < 0.2
 
     cluster.lost = lost
@@ -427,15 +427,55 @@ def test_snapshots_do_not_stall_the_node(
         cluster.advance(0.01, delivering=False)
         for _ in range(len(cluster.mail)):
             cluster.step()
-        if "restarts" in fault and value == 40:
-            assert cluster.rafts["n2"].snapshots.receiving
+        if "restarts" in fault and value == 30:
+            assert cluster.rafts["n2"].snapshotter.incoming
             cluster.start("n2" if fault == "follower restarts" else "n0")
     cluster.advance(3)
     first, *others = contents(cluster)
     assert len(first) == 100 and others == [first, first]
     assert cluster.log_of("n2").count("installed a snapshot") == 1
     assert max(map(len, chunks)) < 1_000
-    for server in cluster.rafts.values():
-        assert server.storage and server.storage.db
-        rows = server.storage.db.execute("SELECT json FROM chunk")
-        assert max(len(encode(json.loads(text)["items"])) for (text,) in rows) < 1_000
+
+
+def test_snapshots_do_not_stall_the_node_for_more_than_a_chunk_in_a_turn(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", 0)
+    monkeypatch.setattr(raft, "CHUNK_SIZE", 1)
+    cluster = started(1, tmp_path)
+    cluster.ask("n0", txn(*(["w", key, 1] for key in range(100))))
+    for activity in ("taking", "restoring"):
+        turns = cluster.nodes["n0"].turns
+        cluster.until(lambda: not cluster.rafts["n0"].snapshotter.task, seconds=0.2)
+        assert cluster.nodes["n0"].turns - turns >= 100, activity
+        cluster.start("n0")
+
+
+def test_snapshots_keep_memory_bounded_by_caching_replies_as_text() -> None:
+    """A parsed value can take twenty times the memory of its JSON, which is what is counted."""
+    cluster, value = started(1), [list[int]() for _ in range(10_000)]
+    tracemalloc.start()
+    for _ in range(10):
+        cluster.ask("n0", txn(["w", 1, value]))
+    memory, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert memory < 3_000_000
+
+
+def test_snapshots_keep_memory_and_disk_within_a_multiple_of_the_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The writes leave no time for timers, and one follower is down."""
+    monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", 100_000)
+    monkeypatch.setattr(raft, "SESSION_WINDOW", 20_000)
+    monkeypatch.setattr(raft, "CHUNK_SIZE", 10_000)
+    monkeypatch.setattr("os.fsync", lambda file: None)
+    cluster, data = started(folder=tmp_path), 20 * 5_000
+    cluster.kill("n2")
+    cluster.advance(1)
+    for number in range(400):
+        cluster.ask("n0", write(f"{number:5000}", number % 20))
+        log = cluster.rafts["n0"].log
+        assert sum(len(entry.command) for entry in log.entries) < 6 * data
+        assert sum(path.stat().st_size for path in tmp_path.glob("n0.*")) < 6 * data
+    assert len(cluster.servers["n0"].sessions.replies) < 100

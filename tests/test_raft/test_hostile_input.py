@@ -8,8 +8,13 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import pytest
+
 from raft import MAX_NESTING
-from tools.cluster import RaftCluster
+from support import ROOT
+from tools.cluster import RaftCluster, write
+from tools.world import World
+from workbench.run.virtual_node import Exited
 
 KEY = "a key cannot be a list, an object"
 TXN = r'expected \["r", "w" or "append", key, value\]'
@@ -110,6 +115,43 @@ def test_nodes_survive_ten_thousand_hostile_lines_and_explain_each_error(
             "type": "read_ok",
             "value": 1,
         }
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        '"type": "write", "key": 1, "value": %s',
+        '"type": "write", "key": %s, "value": 1',
+        '"type": "cas", "key": 1, "from": %s, "to": 1',
+        '"type": "txn", "txn": %s',
+        '"type": "read", "key": 1, "unknown": %s',
+        '"type": %s',
+        '"type": "init", "node_id": %s, "node_ids": ["n0"]',
+    ],
+)
+def test_no_depth_of_nesting_stops_a_node(fields: str) -> None:
+    """Some depths are just small enough to be parsed, and too large for any further recursion."""
+    cluster = RaftCluster(1)
+    for depth in [*range(800, 1_600), 9_000, 10_000]:
+        body = fields % ("[" * depth + "]" * depth)
+        cluster.nodes["n0"].read(f'{{"src": "c1", "body": {{{body}, "msg_id": 0}}}}'.encode())
+    assert cluster.ask("n0", write(1)) == {"type": "write_ok"}
+
+
+def test_an_unexpected_exception_stops_the_node_before_it_saves_or_sends(tmp_path: Path) -> None:
+    world = World()
+    for node_id in ("n0", "n1"):
+        world.run(node_id, ROOT / "raft.py", "--data-dir", str(tmp_path))
+    world.init()
+    world.advance(2)
+    saved = (tmp_path / "n1.raft").read_bytes()
+    world.request("n0", write(1))
+    (append,) = world.mail
+    world.mail.clear()
+    append["body"] |= {"term": 9, "leader_commit": "fails after the log has changed"}
+    with pytest.raises(Exited, match="TypeError"):
+        world.nodes["n1"].receive(append)
+    assert not world.mail and (tmp_path / "n1.raft").read_bytes() == saved
 
 
 def test_a_value_nested_a_hundred_levels_deep_is_replicated_and_stored(tmp_path: Path) -> None:

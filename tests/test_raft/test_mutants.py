@@ -39,6 +39,6 @@ def test_each_rule_has_a_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(pages, "FOLDER", tmp_path)
     pages.main()
     assert len([*tmp_path.iterdir()]) == len(RULES) + 1  # one page per rule, plus the index
-    text = (tmp_path / "leader-stickiness.html").read_text("utf-8")
-    assert "n2 refused to vote for n3: leader stickiness is still in effect" in text
+    text = (tmp_path / "vote-persisted.html").read_text("utf-8")
+    assert "n2 refused to vote for n3: it already voted for n1" in text
     assert "The client found no x, but x=1 had been acknowledged" in text

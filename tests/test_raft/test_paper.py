@@ -9,6 +9,7 @@ import json
 import math
 import random
 import threading
+from collections import defaultdict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
@@ -17,10 +18,40 @@ from typing import Any
 
 import pytest
 
-from node import Body, Message, Node
-from raft import ClusterId, Entry, Map, Raft, Server
-from tools.cluster import READ, RaftCluster, Single, chunks, entries, request, terms, write
-from tools.world import World
+from node import Body, Message, Node, RPCError, encode
+from raft import (
+    BACKTRACK_STEP,
+    MAX_SNAPSHOT_LAG,
+    MAX_TIMEOUT,
+    MESSAGE_SIZE,
+    MIN_TIMEOUT,
+    NO_OP,
+    TICK,
+    Entry,
+    HardState,
+    Log,
+    Map,
+    Raft,
+    ReplicatedServer,
+    Server,
+    Storage,
+)
+from tools.cluster import (
+    CLUSTER_ID,
+    READ,
+    WRITE_OK,
+    RaftCluster,
+    Single,
+    chunks,
+    command,
+    entries,
+    role_of,
+    terms,
+    write,
+)
+from tools.world import InProcessNode, World
+
+LARGE = "x" * 90_000  # three writes of this value fill a message
 
 
 def with_logs(term: int, *logs: list[int]) -> RaftCluster:
@@ -28,12 +59,135 @@ def with_logs(term: int, *logs: list[int]) -> RaftCluster:
     cluster = RaftCluster(len(logs))
     cluster.mail.clear()
     for raft, log in zip(cluster.rafts.values(), logs, strict=True):
-        raft.advance_term(term)
-        raft.cluster = ClusterId(7)
-        for entry in entries(*log):
-            raft.log.append(entry)
-    cluster.rafts["n0"].election_deadline = 0
+        raft.observe_term(term)
+        raft.log.replace_after(0, entries(*log))
+    cluster.nodes["n0"].take_turn(cluster.rafts["n0"].become_pre_candidate)
     return cluster
+
+
+def leader(size: int = 3) -> Single:
+    """Returns n0 as the leader of term 1, whose no-op every follower has acknowledged."""
+    node = Single(size=size)
+    node.elect(*node.ids[1 : node.raft.majority])
+    for peer in node.peers("n0"):
+        node.reply(peer)
+    return node
+
+
+def keep_leading(node: Single, seconds: float) -> None:
+    """Advances the clock while n1 acknowledges everything."""
+    for _ in range(round(seconds / 0.01)):
+        node.advance(0.01)
+        node.reply("n1")
+
+
+def sent(node: Single, peer: str, type: str) -> list[Body]:
+    """Returns the node's messages of one type to a peer."""
+    return [body for body in node.messages_to(peer) if body["type"] == type]
+
+
+def last_request(node: Single, peer: str) -> Body:
+    return node.requests_to(peer)[-1]
+
+
+def next_request(node: Single, peer: str) -> Body:
+    """Waits for the node's next request to a peer."""
+    count = len(node.requests_to(peer))
+    node.until(lambda: len(node.requests_to(peer)) > count)
+    return last_request(node, peer)
+
+
+def time_until_campaign(node: Single) -> float:
+    start = node.time
+    node.until(lambda: node.role == "pre-candidate")
+    return node.time - start
+
+
+def record_snapshots(cluster: RaftCluster) -> list[str]:
+    """Returns a list that collects the destination of each snapshot that is sent from now on."""
+    destinations, is_lost = list[str](), cluster.lost
+
+    def lost(message: Message) -> bool:
+        if message["body"].get("chunk_number") == 0:
+            destinations.append(message["dest"])
+        return is_lost(message)
+
+    cluster.lost = lost
+    return destinations
+
+
+class SlowDisk(Storage):
+    """Keeps nothing, but each save that has changes advances its node's clock."""
+
+    def __init__(self, node: InProcessNode, seconds: float) -> None:
+        self.node, self.seconds = node, seconds
+        self.state = HardState(0, None, CLUSTER_ID)
+
+    def save(self, state: HardState, log: Log) -> None:
+        if state != self.state or log.saved_index < log.last_index:
+            self.node.skew += self.seconds
+        self.state = state
+
+
+class SlowCluster(RaftCluster):
+    """Three nodes whose links and disks take time. A node that is saving does nothing else."""
+
+    def __init__(self, seed: int = 1, bandwidth: float = math.inf, save_time: float = 0) -> None:
+        self.bandwidth = bandwidth  # of each link, in bytes per second
+        self.latency = defaultdict[str, float](float)  # seconds on the links to and from a node
+        self.link_free_at = defaultdict[tuple[str, str], float](float)
+        self.node_free_at = defaultdict[str, float](float)
+        self.in_flight = defaultdict[str, list[tuple[float, Message]]](list)  # by destination
+        super().__init__(seed=seed)
+        for node_id, raft in self.rafts.items():
+            raft.storage = SlowDisk(self.nodes[node_id], save_time)
+
+    def sent(self, node: InProcessNode, message: Message) -> None:
+        src, dest = link = message["src"], message["dest"]
+        if dest not in self.ids:
+            super().sent(node, message)
+            return
+        start = max(node.now(), self.link_free_at[link])
+        self.link_free_at[link] = start + len(encode(message)) / self.bandwidth
+        self.arrive(self.link_free_at[link] + max(self.latency[src], self.latency[dest]), message)
+
+    def arrive(self, time: float, message: Message) -> None:
+        self.in_flight[message["dest"]].append((time, message))
+
+    def write_for(self, seconds: float, interval: float, value: Any = 7) -> int:
+        """Sends a write to each node in turn. Returns how many were acknowledged meanwhile."""
+        self.inbox.clear()
+        for number in range(round(seconds / interval)):
+            self._msg_id += 1
+            body = {**write(value), "msg_id": self._msg_id}
+            self.arrive(self.time, {"src": "c1", "dest": self.ids[number % 3], "body": body})
+            self.advance(interval)
+        return sum(message["body"]["type"] == "write_ok" for message in self.inbox)
+
+    def term(self) -> int:
+        return max(raft.term for raft in self.rafts.values())
+
+    def next_arrival(self, node_id: str) -> float:
+        return min((time for time, _ in self.in_flight[node_id]), default=math.inf)
+
+    def next_turn(self, node_id: str) -> float:
+        due = min(self.nodes[node_id].next_due, self.next_arrival(node_id))
+        return max(due, self.node_free_at[node_id])
+
+    def _run_next(self, end: float) -> bool:
+        """Runs the next turn: a node's timers or its arrived messages, whichever waited longer."""
+        node_id = min(self.nodes, key=self.next_turn)
+        if self.next_turn(node_id) > end:
+            return False
+        self.time = max(self.time, self.next_turn(node_id))
+        node, in_flight = self.nodes[node_id], self.in_flight[node_id]
+        if node.next_due < self.next_arrival(node_id):
+            node.run()
+        else:
+            self.in_flight[node_id] = [each for each in in_flight if each[0] > self.time]
+            node.receive(*(message for time, message in in_flight if time <= self.time))
+        self.node_free_at[node_id], node.skew = node.now(), 0
+        return True
 
 
 # Section 5.1: terms
@@ -42,16 +196,16 @@ def with_logs(term: int, *logs: list[int]) -> RaftCluster:
 def test_5_1_a_server_adopts_a_later_term() -> None:
     node = Single("n1")
     assert node.hear("n2", "append_entries", term=4)["term"] == 4
-    assert (node.raft.term, node.raft.leader) == (4, "n2")
+    assert (node.raft.term, node.raft.role.leader) == (4, "n2")
 
 
-@pytest.mark.parametrize("type", ["request_vote_res", "append_entries_res"])
+@pytest.mark.parametrize("type", ["request_vote", "append_entries"])
 def test_5_1_a_leader_that_sees_a_later_term_stops_appending(type: str) -> None:
     node = Single()
     node.elect("n1")
-    node.hear("n2", type, term=4)
+    node.reply("n2", sent(node, "n2", type)[-1], term=4)
     node.request("n0", write(7))
-    assert (node.raft.role, node.raft.term, terms(node.raft)) == ("follower", 4, [1])
+    assert (node.role, node.raft.term, terms(node.raft)) == ("follower", 4, [1])
 
 
 def test_5_1_requests_with_a_stale_term_are_rejected() -> None:
@@ -59,10 +213,33 @@ def test_5_1_requests_with_a_stale_term_are_rejected() -> None:
     node.hear("n0", "append_entries", term=3)
     reply = node.hear("n2", "append_entries", term=2, entries=entries(2))
     assert (reply["success"], reply["term"], node.raft.log.last_index) == (False, 3, 0)
+    assert not node.hear("n2", "request_vote", term=2)["vote_granted"]
     node.advance(0.3)  # leader stickiness expires
-    assert not node.hear("n2", "request_vote", term=2)["granted"]
     # A pre-vote must be for a term that has not started yet.
-    assert not node.hear("n2", "request_vote", term=3, pre_vote=True)["granted"]
+    assert not node.hear("n2", "request_vote", term=3, pre_vote=True)["vote_granted"]
+
+
+def test_5_1_an_error_reply_counts_as_no_reply() -> None:
+    error = RPCError.temporarily_unavailable("no state yet").to_json()
+    node = leader()
+    msg_id = node.request("n0", write(7))
+    for _ in range(20):
+        body = {**error, "in_reply_to": last_request(node, "n1")["msg_id"]}
+        node.nodes["n0"].receive({"src": "n1", "dest": "n0", "body": body})
+        node.advance(0.05)
+    assert (node.role, node.raft.term, node.answer(msg_id)) == ("pre-candidate", 1, None)
+
+
+@pytest.mark.parametrize("type", ["request_vote", "append_entries", "install_snapshot"])
+def test_5_1_a_request_from_another_cluster_is_refused_and_logged_once(type: str) -> None:
+    node = leader()
+    fields = chunks(3, 1, {})[0] if type == "install_snapshot" else {}
+    log_lines = node.nodes["n0"].log_lines
+    log_lines.clear()
+    for _ in range(2):
+        reply = node.hear("n1", type, **fields | {"term": 9, "cluster_id": CLUSTER_ID + 1})
+        assert reply.get("code") == 22
+    assert (node.role, node.raft.term, len(log_lines)) == ("leader", 1, 1)
 
 
 # Section 5.2: leader election
@@ -70,10 +247,10 @@ def test_5_1_requests_with_a_stale_term_are_rejected() -> None:
 
 def test_5_2_a_follower_without_a_leader_requests_votes() -> None:
     node = Single("n1")
-    node.advance(0.99)
+    node.advance(MIN_TIMEOUT - 0.01)
     assert not node.messages_to("n0")
-    node.advance(1.1)
-    assert node.messages_to("n0") and node.messages_to("n2")
+    node.advance(MIN_TIMEOUT + 2 * TICK)
+    assert sent(node, "n0", "request_vote") and sent(node, "n2", "request_vote")
 
 
 def test_5_2_a_server_remains_a_follower_while_it_receives_heartbeats() -> None:
@@ -81,86 +258,90 @@ def test_5_2_a_server_remains_a_follower_while_it_receives_heartbeats() -> None:
     for _ in range(50):
         node.hear("n0", "append_entries", term=1)
         node.advance(0.29)
-        assert node.raft.role == "follower"
+        assert node.role == "follower"
 
 
-def test_5_2_granting_a_vote_resets_the_election_deadline() -> None:
-    """The voter here is a pre-candidate whose election deadline is about to pass."""
+def test_5_2_granting_a_vote_resets_the_election_timer() -> None:
+    """The voter here is a pre-candidate whose timer is about to expire."""
     node = Single("n1")
     node.hear("n2", "append_entries", term=1, election_timeout=1.0)
-    node.until(lambda: node.raft.role == "pre-candidate")
-    node.time = node.raft.election_deadline - 0.01
-    assert node.hear("n2", "request_vote", term=1)["granted"]
+    node.until(lambda: node.role == "pre-candidate")
     node.advance(0.99)
-    assert node.raft.role == "follower"
+    assert node.hear("n2", "request_vote", term=1)["vote_granted"]
+    node.advance(0.99)
+    assert node.role == "follower"
 
 
 def test_5_2_a_server_that_denies_one_candidate_can_vote_for_another() -> None:
     node = Single("n1")
-    node.raft.log.append(Entry(1))
-    assert not node.hear("n2", "request_vote", term=2)["granted"]
-    assert node.hear("n0", "request_vote", term=2, last_log_index=1, last_log_term=1)["granted"]
+    node.raft.log.append(Entry(1, NO_OP))
+    assert not node.hear("n2", "request_vote", term=2)["vote_granted"]
+    assert node.hear("n0", "request_vote", term=2, last_log_index=1, last_log_term=1)[
+        "vote_granted"
+    ]
 
 
 def test_5_2_a_candidate_resends_its_vote_requests() -> None:
     node = Single()
-    node.advance(0.5)  # less than an election timeout
+    node.hear("n2", "append_entries", term=1, election_timeout=1.0)
+    node.until(lambda: node.role == "pre-candidate")
+    node.inbox.clear()
+    node.advance(0.7)  # less than the election timeout
     assert len(node.messages_to("n1")) == 2
 
 
 def test_5_2_a_candidate_wins_with_votes_from_a_majority() -> None:
     node = Single(size=5)
+    node.advance(0.1)
     for peer in ("n1", "n2"):
-        node.hear(peer, "request_vote_res", pre_vote=True)
-    assert (node.raft.role, node.raft.term, node.raft.voted_for) == ("candidate", 1, "n0")
-    node.hear("n1", "request_vote_res")
-    node.hear("n1", "request_vote_res")  # a duplicate vote counts once
-    node.hear("n2", "request_vote_res", granted=False)
-    assert node.raft.role == "candidate"
-    node.hear("n3", "request_vote_res")
-    assert node.raft.role == "leader"
+        node.reply(peer)
+    assert (node.role, node.raft.term, node.raft.voted_for) == ("candidate", 1, "n0")
+    for request in (last_request(node, "n1"), next_request(node, "n1")):
+        node.reply("n1", request)  # a duplicate vote counts once
+    node.reply("n2", vote_granted=False)
+    assert node.role == "candidate"
+    node.reply("n3")
+    assert node.role == "leader"
+
+
+def test_5_2_a_late_vote_does_not_reelect_a_leader_that_stepped_down() -> None:
+    node = Single()
+    node.elect("n1")
+    request = sent(node, "n2", "request_vote")[-1]
+    node.until(lambda: node.role != "leader")
+    node.reply("n2", request)
+    assert (node.role, node.raft.term, terms(node.raft)) == ("pre-candidate", 1, [1])
 
 
 def test_5_2_a_candidate_follows_the_leader_of_its_term() -> None:
     node = Single()
-    node.hear("n1", "request_vote_res", pre_vote=True)
-    assert node.raft.role == "candidate"
+    node.reply("n1")
+    assert node.role == "candidate"
     node.hear("n2", "append_entries", term=0)
-    assert node.raft.role == "candidate"
+    assert node.role == "candidate"
     node.hear("n2", "append_entries", term=1)
-    assert (node.raft.role, node.raft.leader) == ("follower", "n2")
+    assert (node.role, node.raft.role.leader) == ("follower", "n2")
 
 
 def test_5_2_a_candidate_that_does_not_win_starts_a_new_election() -> None:
     node = Single()
-    node.hear("n1", "request_vote_res", pre_vote=True)
-    node.until(lambda: node.raft.role == "pre-candidate")
+    node.reply("n1")
     node.elect("n1")
     assert node.raft.term == 2
 
 
-def test_5_2_a_suspended_candidate_does_not_mistake_the_pause_for_latency() -> None:
-    node = Single()
-    node.hear("n1", "request_vote_res", pre_vote=True)
-    # Jump the clock without running any timers, as if the process had been suspended.
-    sent, node.time = node.time, node.time + 5
-    node.hear("n1", "request_vote_res", sent_at=sent)
-    assert node.raft.election_timeout == 0.3
-
-
 def test_5_2_election_timeouts_are_random() -> None:
-    node = Single("n1")
-    deadlines = set()
-    for _ in range(10):
-        node.hear("n0", "append_entries", term=1)
-        deadlines.add(node.raft.election_deadline)
-    assert len(deadlines) == 10
+    node, waits = Single("n1"), list[float]()
+    for _ in range(20):
+        node.hear("n0", "append_entries", term=1, election_timeout=1.0)
+        waits.append(time_until_campaign(node))
+    assert 1 <= min(waits) < 1.25 and 1.75 < max(waits) <= 2 + TICK
 
 
 def test_5_2_heartbeats_prevent_elections() -> None:
     cluster = RaftCluster(5)
     cluster.advance(30)
-    assert {(raft.term, raft.leader) for raft in cluster.rafts.values()} == {(1, "n0")}
+    assert {(raft.term, raft.role.leader) for raft in cluster.rafts.values()} == {(1, "n0")}
 
 
 def test_5_2_a_new_leader_is_elected_when_the_leader_fails() -> None:
@@ -177,11 +358,13 @@ def test_5_3_an_entry_is_committed_once_a_majority_has_it() -> None:
     node = Single(size=5)
     node.elect("n1", "n2")
     msg_id = node.request("n0", write(7))
+    node.advance(TICK)
     for peer in ("n1", "n2"):
         assert node.answer(msg_id) is None and node.raft.commit_index == 0
-        node.hear(peer, "append_entries_res", match_index=2)
-        node.hear(peer, "append_entries_res", match_index=1)  # an older reply, reordered
-    assert node.answer(msg_id) == {"type": "write_ok"} and node.raft.commit_index == 2
+        no_op, both = sent(node, peer, "append_entries")
+        node.reply(peer, both)
+        node.reply(peer, no_op)  # an older reply, reordered
+    assert node.answer(msg_id) == WRITE_OK and node.raft.commit_index == 2
 
 
 def test_5_3_all_servers_apply_the_same_entries_in_the_same_order() -> None:
@@ -211,50 +394,68 @@ def test_5_3_figure_7_followers_converge_on_the_new_leaders_log() -> None:
         assert terms(raft) == [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 8]
 
 
-def test_5_3_a_rejection_reports_the_followers_commit_index() -> None:
-    """The leader can then resume from that index, instead of sending its log or a snapshot."""
+@pytest.mark.parametrize(
+    ("prev_index", "commit_index", "next_index"),
+    [(200, 2, 101), (100, 2, 101 - BACKTRACK_STEP), (100, 90, 91)],
+    ids=["after a short log", "well before a conflict", "after the committed entries"],
+)
+def test_5_3_a_rejection_suggests_where_to_continue(
+    prev_index: int, commit_index: int, next_index: int
+) -> None:
     node = Single("n1")
-    node.hear("n0", "append_entries", term=1, entries=entries(1, 1, 1), leader_commit=2)
-    reply = node.hear("n0", "append_entries", prev_log_index=9, prev_log_term=1)
-    assert (reply["success"], reply["match_index"]) == (False, 2)
+    node.hear("n0", "append_entries", term=1, entries=100 * entries(1), leader_commit=commit_index)
+    reply = node.hear("n2", "append_entries", term=2, prev_log_index=prev_index, prev_log_term=2)
+    assert (reply["success"], reply["next_index"]) == (False, next_index)
+
+
+def test_5_3_the_leader_continues_where_a_rejection_suggests() -> None:
+    node = Single()
+    node.hear("n1", "append_entries", term=1, entries=9 * entries(1))
+    node.elect("n1")
+    node.reply("n2", success=False, next_index=4)
+    request = last_request(node, "n2")
+    assert (request["prev_log_index"], len(request["entries"])) == (3, 7)
 
 
 def test_5_3_several_rejections_cause_only_one_retransmission() -> None:
     node = Single()
+    node.hear("n1", "append_entries", term=1, entries=entries(1, 1))
     node.elect("n1")
-    first = node.messages_to("n2")[-1]["echo"]
-    node.advance(0.15)
-    second = node.messages_to("n2")[-1]["echo"]
-    node.hear("n2", "append_entries_res", success=False, echo=first)
-    node.time += 0.03
-    count = len(node.messages_to("n2"))
-    node.hear("n2", "append_entries_res", success=False, echo=second)
-    assert len(node.messages_to("n2")) == count
+    for request in (last_request(node, "n2"), next_request(node, "n2"))[::-1]:
+        node.reply("n2", request, success=False, next_index=1)
+    assert [body["prev_log_index"] for body in sent(node, "n2", "append_entries")] == [2, 2, 0]
 
 
-def test_5_3_a_batch_ends_with_the_entry_that_reaches_the_size_limit() -> None:
+def test_5_3_a_delayed_rejection_is_ignored() -> None:
+    node = Single()
+    node.hear("n1", "append_entries", term=1, entries=entries(1, 1))
+    node.elect("n1")
+    delayed = last_request(node, "n2")
+    node.reply("n2", next_request(node, "n2"))
+    node.reply("n2", delayed, success=False, next_index=1)
+    assert next_request(node, "n2")["prev_log_index"] == 3
+
+
+def test_5_3_a_message_ends_with_the_entry_that_reaches_the_size_limit() -> None:
     """Entries that were deleted from the log in an earlier term do not count toward the limit."""
-    node, large = Single(), write("x" * 90_000)
-    node.hear("n1", "append_entries", term=1, entries=3 * [Entry(1, request(large))])
+    node = Single()
+    node.hear("n1", "append_entries", term=1, entries=3 * [Entry(1, command(write(LARGE)))])
     node.hear("n2", "append_entries", term=2, entries=entries(2))
     node.elect("n1")
-    for _ in range(20):
-        node.request("n0", large)
-    node.hear("n1", "append_entries_res", success=False)
-    assert [entry[0] for entry in node.messages_to("n1")[-1]["entries"]] == [2, 3, *11 * [3]]
+    for _ in range(5):
+        node.request("n0", write(LARGE))
+    node.reply("n1", success=False, next_index=1)
+    assert [term for term, _ in last_request(node, "n1")["entries"]] == [2, 3, *3 * [3]]
 
 
-def test_5_3_an_unacknowledged_entry_is_sent_at_most_twice() -> None:
-    """Sending twice masks a single lost message, and stopping there saves bandwidth."""
-    node = Single()
-    node.elect("n1")
-    node.hear("n1", "append_entries_res", match_index=1)
-    for value in range(20):
+def test_5_3_each_message_has_all_unacknowledged_entries() -> None:
+    """So a message may be lost, and slow replies do not hold back new entries."""
+    node = leader()
+    for value in range(5):
         node.request("n0", write(value))
-        node.advance(0.04)
-    node.advance(1)
-    sent = [entry for body in node.messages_to("n1") for entry in body.get("entries", ())]
-    assert max(sent.count(entry) for entry in sent) == 2 and len(sent) > 30
+        node.advance(TICK)
+        request = last_request(node, "n1")
+        assert (request["prev_log_index"], len(request["entries"])) == (1, value + 1)
 
 
 def test_5_3_a_new_leader_starts_replicating_at_its_no_op() -> None:
@@ -266,65 +467,21 @@ def test_5_3_a_new_leader_starts_replicating_at_its_no_op() -> None:
 
 
 def test_5_3_an_acknowledged_entry_is_not_resent() -> None:
-    node = Single()
-    node.elect("n1")
-    node.hear("n1", "append_entries_res", match_index=1)
+    node = leader()
     node.request("n0", write(7))
-    assert node.messages_to("n1")[-1]["prev_log_index"] == 1
+    assert last_request(node, "n1")["prev_log_index"] == 1
 
 
-def test_5_3_a_high_latency_follower_gets_all_entries() -> None:
-    """n2's replies take longer than an election timeout, but cause no extra retransmissions."""
-    node = Single()
-    node.elect("n1")
-    for value in range(20):
-        node.request("n0", write(value))
-        last = node.raft.log.last_index
-        node.hear("n1", "append_entries_res", match_index=last)
-        node.hear(
-            "n2", "append_entries_res", match_index=max(1, last - 9), sent_at=node.time - 0.45
-        )
-        node.advance(0.05)
-    node.advance(0.2)
-    logged = [entry for body in node.messages_to("n2") for entry in body.get("entries", ())]
-    sent = [request[1]["value"] for _, request in logged if request]
-    assert {*sent} == {*range(20)} and max(map(sent.count, sent)) == 2
-
-
-def test_5_6_the_election_timeout_shrinks_when_latency_drops() -> None:
-    node = Single()
-    node.elect("n1")
-    assert node.raft.leadership
-    node.raft.election_timeout = node.raft.leadership.round_trip = 4.0
-    for _ in range(60):
-        node.hear("n1", "append_entries_res", match_index=1)
-        node.advance(node.raft.election_timeout / 3)
-    assert node.raft.role == "leader" and node.raft.election_timeout == 0.5
-
-
-def test_5_6_the_election_timeout_tracks_the_majority_not_the_fastest_follower() -> None:
-    node = Single(size=5)
-    node.elect("n1", "n2")
-    assert node.raft.leadership
-    node.raft.election_timeout = node.raft.leadership.round_trip = 4.0
-    for _ in range(60):
-        node.hear("n1", "append_entries_res", match_index=1)
-        node.hear("n2", "append_entries_res", match_index=1, sent_at=node.time - 1)
-        node.advance(1)
-    assert node.raft.role == "leader" and node.raft.election_timeout == 4
-
-
-def test_5_3_slow_replies_do_not_hold_back_new_entries() -> None:
-    """If latency rises after the election, each message still carries all new entries."""
-    node = Single()
-    node.elect("n1")
-    for _ in range(20):
-        node.advance(0.2)
-        node.hear("n1", "append_entries_res", match_index=1, sent_at=node.time - 0.2)
-    for value in range(9):
-        node.request("n0", write(value))
-    node.advance(0.1)
-    assert len(node.messages_to("n1")[-1]["entries"]) == 9
+@pytest.mark.parametrize("timeouts", [1.5, 5])
+def test_5_3_a_high_latency_follower_gets_all_entries(timeouts: float) -> None:
+    cluster = SlowCluster()
+    cluster.latency["n2"] = latency = timeouts * MIN_TIMEOUT
+    cluster.write_for(10 * latency, interval=0.1)
+    n0, _, n2 = cluster.rafts.values()
+    assert n2.commit_index > n0.commit_index / 2  # it does not need the writes to stop
+    cluster.advance(6 * latency)
+    assert n2.log.entries == n0.log.entries
+    assert cluster.term() == 1 and n0.timer.timeout == pytest.approx(MIN_TIMEOUT, rel=0.01)
 
 
 def test_5_3_the_leader_sends_entries_until_all_followers_have_them() -> None:
@@ -335,6 +492,62 @@ def test_5_3_the_leader_sends_entries_until_all_followers_have_them() -> None:
         cluster.request("n0", write(value))
         cluster.advance(0.01)
     cluster.until(lambda: cluster.values() == [49, 49, 49])
+
+
+# Pacing, on which the paper is silent
+
+
+def test_an_idle_follower_gets_three_heartbeats_in_a_timeout() -> None:
+    node = leader()
+    for _ in range(5):
+        start = node.time
+        assert next_request(node, "n1")["entries"] == []
+        assert MIN_TIMEOUT / 3 <= node.time - start <= MIN_TIMEOUT / 3 + TICK
+        node.reply("n1")
+
+
+@pytest.mark.parametrize("body", [write(7), READ], ids=["write", "read"])
+def test_a_follower_that_has_replied_gets_news_at_once(body: Body) -> None:
+    node = leader()
+    node.inbox.clear()
+    node.request("n0", body)
+    assert len(node.requests_to("n1")) == 1
+
+
+@pytest.mark.parametrize("body", [write(7), READ], ids=["writes", "reads"])
+def test_a_follower_that_keeps_up_gets_news_at_short_intervals(body: Body) -> None:
+    node = leader()
+    node.inbox.clear()
+    counts = []
+    for _ in range(5):
+        node.request("n0", body)
+        counts.append(len(node.requests_to("n1")))
+        node.advance(0.6 * MIN_TIMEOUT / 40)
+    assert counts == [1, 1, 2, 2, 3]
+    node.advance(MIN_TIMEOUT / 4)  # there is no news, and no heartbeat is due
+    assert len(node.requests_to("n1")) == 3
+
+
+def test_a_follower_that_is_far_behind_gets_only_heartbeats_until_it_replies() -> None:
+    node = leader()
+    for _ in range(5):
+        node.request("n0", write(LARGE))
+    full = next_request(node, "n2")
+    node.request("n0", write(7))
+    assert (len(full["entries"]), next_request(node, "n2")["entries"]) == (3, [])
+    node.reply("n2", full)
+    assert len(last_request(node, "n2")["entries"]) == 3
+
+
+def test_a_silent_follower_gets_only_heartbeats_until_it_replies() -> None:
+    node = leader()
+    keep_leading(node, MIN_TIMEOUT + TICK)
+    node.inbox.clear()
+    node.request("n0", write(7))
+    keep_leading(node, MIN_TIMEOUT)
+    assert {len(request["entries"]) for request in node.requests_to("n2")} == {0}
+    node.reply("n2")
+    assert len(last_request(node, "n2")["entries"]) == 1
 
 
 # Section 5.4: safety
@@ -359,20 +572,21 @@ def test_5_4_1_a_candidate_needs_an_up_to_date_log(
         last_log_index=last_index,
         last_log_term=last_term,
     )
-    assert reply["granted"] == granted
+    assert reply["vote_granted"] == granted
 
 
 def test_5_4_2_committing_an_entry_from_the_current_term_commits_earlier_ones() -> None:
     node = Single("n1")
-    node.hear("n0", "append_entries", term=2, entries=entries(1, 2))
+    node.hear("n0", "append_entries", term=1, entries=3 * [Entry(1, command(write(LARGE)))])
     node.elect("n2")
-    node.hear("n2", "append_entries_res", match_index=2)
-    assert node.raft.commit_index == 0
-    node.hear("n2", "append_entries_res", match_index=3)
-    assert node.raft.commit_index == 3
+    node.reply("n2", success=False, next_index=1)
+    node.reply("n2")  # to a message that is full before the no-op
+    assert (last_request(node, "n2")["prev_log_index"], node.raft.commit_index) == (3, 0)
+    node.reply("n2")
+    assert node.raft.commit_index == 4
 
 
-# Sections 5.5 and 5.6: crashes and timing
+# Section 5.5: crashes
 
 
 def test_5_5_committed_writes_survive_a_restart_of_all_nodes(tmp_path: Path) -> None:
@@ -389,24 +603,84 @@ def test_5_5_a_restarted_leader_ignores_messages_meant_for_a_leader(tmp_path: Pa
     node = Single(folder=tmp_path)
     node.elect("n1")
     node.start("n0")
-    node.hear("n1", "append_entries_res")
+    node.reply("n1")
     node.forward("n1", write(7))
-    assert "Traceback" not in "".join(node.nodes["n0"].log_lines)
+    assert (node.role, terms(node.raft), node.raft.commit_index) == ("follower", [1], 0)
 
 
-def test_5_6_the_election_timeout_is_longer_than_a_round_trip() -> None:
+# Section 5.6: timing
+
+
+@pytest.mark.parametrize(("latency", "timeout"), [(0, MIN_TIMEOUT), (0.25, 1.5), (2, MAX_TIMEOUT)])
+def test_5_6_the_election_timeout_is_three_round_trips(latency: float, timeout: float) -> None:
+    cluster = SlowCluster()
+    cluster.latency.update(dict.fromkeys(cluster.ids, latency))
+    cluster.advance(10 + 50 * latency)
+    assert cluster.leader()
+    for raft in cluster.rafts.values():
+        assert raft.timer.timeout == pytest.approx(timeout, rel=0.05)
+
+
+def test_5_6_a_candidate_measures_the_round_trip_even_from_an_earlier_campaign() -> None:
     node = Single()
-    node.advance(0.5)
-    node.hear("n1", "request_vote_res", pre_vote=True, sent_at=0)
-    assert node.raft.election_timeout == 1.5
-    node.hear("n1", "request_vote_res", sent_at=-99, granted=False)
-    assert node.raft.election_timeout == 10
+    request = last_request(node, "n1")
+    node.advance(1)
+    node.reply("n1", request)
+    assert node.role == "pre-candidate" and node.raft.timer.timeout > MIN_TIMEOUT
 
 
-def test_5_6_a_fast_reply_shortens_the_timeout_and_the_pending_election_deadline() -> None:
+def test_5_6_a_suspended_candidate_does_not_mistake_the_pause_for_latency() -> None:
     node = Single()
-    node.hear("n1", "request_vote_res", pre_vote=True, granted=False)
-    assert node.raft.election_timeout == 0.3 and node.raft.election_deadline <= 0.6
+    node.reply("n1")
+    node.time += 5  # without running any timers, as if the process had been suspended
+    node.reply("n1")
+    assert last_request(node, "n1")["election_timeout"] < 2 * MIN_TIMEOUT
+
+
+def test_5_6_one_late_reply_does_not_raise_the_leaders_timeout_much() -> None:
+    node = leader()
+    node.request("n0", write(7))
+    node.time += 5
+    node.reply("n1")
+    assert MIN_TIMEOUT < last_request(node, "n1")["election_timeout"] < 1.2 * MIN_TIMEOUT
+
+
+def test_5_6_a_fast_vote_shortens_the_timeout_and_the_pending_election() -> None:
+    node = Single("n1")
+    node.hear("n0", "append_entries", term=1, election_timeout=8.0)
+    node.until(lambda: node.role == "pre-candidate")
+    node.reply("n0")
+    for peer in ("n0", "n2"):
+        node.reply(peer, vote_granted=False)
+    assert node.role == "candidate" and time_until_campaign(node) < 5
+
+
+def test_5_6_the_election_timeout_shrinks_when_latency_drops() -> None:
+    node = Single()
+    node.hear("n1", "append_entries", term=1, election_timeout=4.0)
+    node.elect("n1")
+    assert last_request(node, "n1")["election_timeout"] > 2
+    for _ in range(60):
+        node.reply("n1", next_request(node, "n1"))
+    assert last_request(node, "n1")["election_timeout"] == pytest.approx(MIN_TIMEOUT, rel=0.01)
+
+
+def test_5_6_the_election_timeout_tracks_the_majority_not_the_fastest_follower() -> None:
+    node = leader(size=5)
+    for _ in range(60):
+        request = next_request(node, "n2")
+        node.reply("n1")
+        node.advance(0.15)
+        node.reply("n2", request)
+    assert last_request(node, "n1")["election_timeout"] == pytest.approx(0.45, rel=0.01)
+
+
+def test_5_6_a_timer_set_far_ahead_does_not_sleep_through_the_death_of_a_later_leader() -> None:
+    node = Single("n1")
+    node.hear("n0", "append_entries", term=1, election_timeout=MAX_TIMEOUT)
+    node.advance(1)
+    node.hear("n2", "append_entries", term=2, election_timeout=MIN_TIMEOUT)
+    assert time_until_campaign(node) <= 2 * MIN_TIMEOUT + TICK
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -421,12 +695,80 @@ def test_5_6_a_leader_is_elected_promptly_once_latency_drops(seed: int) -> None:
     assert cluster.until(cluster.leader, seconds=2)
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_5_6_the_cluster_serves_soon_after_a_long_period_of_high_latency(seed: int) -> None:
+    cluster = SlowCluster(seed)
+    cluster.advance(1)
+    cluster.latency.update(dict.fromkeys(cluster.ids, 3))
+    cluster.advance(10 + 10 * seed)
+    cluster.latency.clear()
+    assert cluster.write_for(2, interval=0.1)
+
+
+def assert_settles(cluster: SlowCluster, interval: float, value: Any = 7) -> None:
+    """Asserts that after 40 s and 16 writes, the leader stays and most writes succeed."""
+    cluster.write_for(max(40, 16 * interval), interval, value)
+    term = cluster.term()
+    acknowledged = cluster.write_for(20, interval, value)
+    assert cluster.term() == term and acknowledged >= 0.75 * 20 / interval
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("interval", [0.25, 4], ids=["steady", "occasional"])
+def test_5_6_leaders_do_not_change_forever_with_a_slow_disk(interval: float, seed: int) -> None:
+    """Between occasional writes, heartbeats are fast, because they need no disk."""
+    assert_settles(SlowCluster(seed, save_time=0.5), interval)
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize(
+    ("seconds_per_value", "interval"), [(0.45, 1), (0.9, 5)], ids=["steady", "occasional"]
+)
+def test_5_6_leaders_do_not_change_forever_with_large_values_on_slow_links(
+    seconds_per_value: float, interval: float, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A value takes longer than the shortest timeout, and the heartbeats queue behind it."""
+    monkeypatch.setattr("raft.MESSAGE_SIZE", MESSAGE_SIZE // 10)  # a tenth of the size is faster
+    value = LARGE[: len(LARGE) // 10]
+    assert_settles(SlowCluster(seed, bandwidth=len(value) / seconds_per_value), interval, value)
+
+
 # Section 7: log compaction
 
 
 @pytest.fixture
 def short_logs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raft.LOG_KEPT", 3500)
+    monkeypatch.setattr("raft.SNAPSHOT_THRESHOLD", 0)
+
+
+def take_snapshot(raft: Raft) -> None:
+    """Makes a node take a snapshot now, however short its log is."""
+    assert isinstance(raft.node, InProcessNode)
+    raft.node.take_turn(list, raft.snapshotter.take())
+
+
+def write_and_compact(node: Single) -> None:
+    """Commits a write with n1's acknowledgement, and takes a snapshot."""
+    node.request("n0", write(7))
+    node.reply("n1")
+    take_snapshot(node.raft)
+
+
+def leader_sending_a_snapshot() -> Single:
+    """Returns a leader that has sent n2 the first chunk of a snapshot up to index 3."""
+    node = leader()
+    keep_leading(node, MIN_TIMEOUT + TICK)  # it keeps no entries for a silent follower
+    for _ in range(2):
+        write_and_compact(node)
+    node.reply("n2", next_request(node, "n2"), success=False, next_index=2)
+    assert last_request(node, "n2")["last_included_index"] == 3
+    return node
+
+
+def send_snapshot(node: Single, peer: str, index: int, last_term: int, **fields: Any) -> Body:
+    """Delivers a snapshot of {1: 7} from a peer, and returns the reply to its last chunk."""
+    bodies = chunks(index, last_term, {1: 7})
+    return [node.hear(peer, "install_snapshot", **body | fields) for body in bodies][-1]
 
 
 @pytest.mark.usefixtures("short_logs")
@@ -436,126 +778,182 @@ def test_7_a_follower_that_needs_compacted_entries_gets_a_snapshot() -> None:
     cluster.cut("n2")
     for value in range(20):
         cluster.ask("n0", write(value))
+        cluster.advance(0.1)
     cluster.advance(1)
-    assert cluster.rafts["n0"].log.base > 10 and cluster.values() == [19, 19, None]
+    assert cluster.rafts["n0"].log.base > 1 and cluster.values() == [19, 19, None]
     cluster.heal()
     cluster.until(lambda: cluster.values() == [19, 19, 19], seconds=1)
-    n0, _, n2 = cluster.rafts.values()
-    assert n2.sessions.replies == n0.sessions.replies and n2.log.position == n0.log.position
+    assert cluster.servers["n2"].sessions.replies == cluster.servers["n0"].sessions.replies
+    assert cluster.rafts["n2"].log.last == cluster.rafts["n0"].log.last
 
 
-@pytest.mark.usefixtures("short_logs")
 def test_7_a_node_restarts_with_its_snapshot_and_the_entries_after_it(tmp_path: Path) -> None:
     cluster = RaftCluster(1, tmp_path)
-    for value in range(20):
-        cluster.ask("n0", write(value))
-    cluster.advance(1)
-    cluster.ask("n0", write(20))
+    cluster.ask("n0", write(1))
+    take_snapshot(cluster.rafts["n0"])
+    cluster.ask("n0", write(2))
     cluster.start("n0")
-    assert (cluster.rafts["n0"].log.base, cluster.values()) == (21, [19])
+    cluster.advance(TICK)
+    assert (cluster.rafts["n0"].log.base, cluster.values()) == (2, [1])
     cluster.until(cluster.leader)
-    assert cluster.ask("n0", READ) == {"type": "read_ok", "value": 20}
+    assert cluster.ask("n0", READ) == {"type": "read_ok", "value": 2}
 
 
 @pytest.mark.usefixtures("short_logs")
-def test_7_a_large_snapshot_is_saved_less_often_than_a_small_one(tmp_path: Path) -> None:
-    def snapshots_saved(value: str) -> int:
-        cluster, indexes = RaftCluster(1, tmp_path / str(len(value))), set[int]()
+def test_7_a_large_snapshot_is_taken_less_often_than_a_small_one() -> None:
+    def snapshots_taken(value: str) -> int:
+        cluster, positions = RaftCluster(1), set()
         cluster.ask("n0", write(value))
         for number in range(30):
             cluster.advance(0.1)
             cluster.ask("n0", write(number, key=2))
-            storage = cluster.rafts["n0"].storage
-            assert storage
-            indexes.add(storage.snapshot_index)
-        return len(indexes)
+            positions.add(cluster.rafts["n0"].log.snapshot.last)
+        return len(positions)
 
-    assert snapshots_saved("x" * 10_000) < snapshots_saved("x")
+    assert snapshots_taken("x" * 10_000) < snapshots_taken("x")
 
 
-@pytest.mark.usefixtures("short_logs")
+def test_7_a_follower_that_is_slightly_behind_needs_no_snapshot() -> None:
+    node = leader()
+    keep_leading(node, MIN_TIMEOUT + TICK)
+    write_and_compact(node)
+    node.reply("n2", next_request(node, "n2"))
+    request = last_request(node, "n2")
+    assert (request["prev_log_index"], len(request["entries"])) == (1, 1)
+
+
+@pytest.mark.parametrize("problem", ["missing", "conflicting"])
+def test_7_one_bad_entry_needs_no_snapshot_after_a_restart_of_all_nodes(
+    problem: str, tmp_path: Path
+) -> None:
+    """The restart resets n0's commit index to 0, which is before the others' logs begin."""
+    cluster = RaftCluster(folder=tmp_path)
+    for value in range(5):
+        cluster.ask("n0", write(value))
+    for node_id in ("n1", "n2"):
+        take_snapshot(cluster.rafts[node_id])
+    cluster.cut("n0")
+    if problem == "conflicting":
+        cluster.request("n0", write(99))
+    cluster.until(lambda: cluster.leader() in ("n1", "n2"))  # its no-op is the entry that n0 lacks
+    cluster.deliver()
+    cluster.start(*cluster.ids)
+    assert cluster.rafts["n0"].commit_index == 0 < cluster.rafts["n1"].log.base
+    cluster.heal()
+    snapshots = record_snapshots(cluster)
+    cluster.until(lambda: cluster.values() == [4, 4, 4])
+    assert not snapshots
+
+
 def test_7_after_a_snapshot_the_leader_sends_only_later_entries() -> None:
-    node = Single()
-    node.elect("n1")
-    for index in range(2, 12):
-        node.request("n0", write(index))
-        node.hear("n1", "append_entries_res", match_index=index)
-    node.advance(0.1)
-    chunk = node.hear("n2", "append_entries_res", success=False)
-    assert (chunk["type"], chunk["last_index"]) == ("install_snapshot", 11)
-    message = node.hear("n2", "install_snapshot_res", id=chunk["id"], offset=0, match_index=11)
-    assert message["prev_log_index"] == 11
+    node = leader_sending_a_snapshot()
+    node.reply("n2", done=True)
+    assert next_request(node, "n2")["prev_log_index"] == 3
 
 
-@pytest.mark.usefixtures("short_logs")
+def test_7_a_slow_follower_finishes_its_snapshot_while_the_leader_takes_others() -> None:
+    node = leader_sending_a_snapshot()
+    request = last_request(node, "n2")
+    assert request["chunk_count"] == 3
+    for number in (1, 2, 3):
+        write_and_compact(node)
+        node.reply("n2", request, next_chunk=number)
+        request = last_request(node, "n2") if number < 3 else next_request(node, "n2")
+        assert (request["last_included_index"], request["chunk_number"]) == (3, number)
+    node.reply("n2", request, done=True)
+    request = last_request(node, "n2")
+    assert (request["prev_log_index"], len(request["entries"])) == (3, 3)
+
+
+def test_7_the_log_that_is_kept_for_a_slow_follower_is_bounded() -> None:
+    node = leader_sending_a_snapshot()
+    for _ in range(3 * MAX_SNAPSHOT_LAG):
+        write_and_compact(node)
+        node.reply("n2", next_chunk=0)
+    assert len(terms(node.raft)) == MAX_SNAPSHOT_LAG  # one entry for each snapshot
+
+
 def test_7_a_snapshot_ends_with_the_last_committed_entry() -> None:
     node = Single()
-    node.hear("n1", "append_entries", term=1, entries=entries(*10 * [1]), leader_commit=10)
+    node.hear("n1", "append_entries", term=1, entries=10 * entries(1), leader_commit=10)
     node.elect("n1")  # appends an uncommitted no-op in term 2
-    message = node.hear("n2", "append_entries_res", success=False)
-    assert (message["last_index"], message["last_term"]) == (10, 1)
-
-
-def snapshot(index: int, term: int, value: Any) -> Body:
-    """Returns a single-chunk snapshot of {1: value} that ends at this index and term."""
-    (chunk,) = chunks(index, term, {1: value})
-    return chunk
+    take_snapshot(node.raft)
+    assert node.raft.log.snapshot.last == (1, 10)
 
 
 def test_7_a_snapshot_replaces_a_log_that_lacks_its_last_entry(tmp_path: Path) -> None:
     node = Single("n1", folder=tmp_path)
     node.hear("n0", "append_entries", term=1, entries=entries(1, 1, 1, 1))
-    node.hear("n2", "append_entries", term=3, prev_log_index=2, prev_log_term=2)
-    node.hear("n2", "install_snapshot", **snapshot(2, 2, 7))
-    assert (node.raft.log.position, node.values()) == ((2, 2), [7])
+    send_snapshot(node, "n2", 2, 2)
+    node.advance(TICK)
+    assert (node.raft.log.last, node.values()) == ((2, 2), [7])
     node.start("n1")  # the discarded entries must not reappear
-    assert (node.raft.log.position, node.values()) == ((2, 2), [7])
+    node.advance(TICK)
+    assert (node.raft.log.last, node.values()) == ((2, 2), [7])
 
 
 def test_7_entries_after_a_snapshot_are_kept_if_the_log_has_its_last_entry(tmp_path: Path) -> None:
     node = Single("n1", folder=tmp_path)
     node.hear("n0", "append_entries", term=1, entries=entries(1, 1, 1, 1))
-    node.hear("n0", "install_snapshot", term=1, **snapshot(2, 1, 7))
-    assert (node.raft.log.base, terms(node.raft)) == (2, [1, 1])
+    assert send_snapshot(node, "n0", 2, 1)["done"]
+    node.advance(TICK)
+    assert terms(node.raft) == [1, 1, 1, 1]
     node.start("n1")
-    assert (node.raft.log.base, terms(node.raft)) == (2, [1, 1])
+    assert terms(node.raft) == [1, 1, 1, 1]
 
 
-def test_7_only_a_responsive_follower_gets_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("turns", range(6))
+def test_7_entries_that_arrive_while_a_snapshot_is_installed_are_kept(
+    turns: int, tmp_path: Path
+) -> None:
+    """A new leader sends the snapshot's entries and one more, at each step of the installation."""
+    node = Single("n1", folder=tmp_path)
+    send_snapshot(node, "n0", 2, 1)
+    for _ in range(turns):
+        node.nodes["n1"].run()
+    log = [*entries(1), Entry(1, command(write(7))), Entry(2, command(write(8), msg_id=2))]
+    assert node.hear("n2", "append_entries", term=2, entries=log)["success"]
+    for _incarnation in range(2):
+        node.advance(TICK)
+        reply = node.hear(
+            "n2", "append_entries", prev_log_index=3, prev_log_term=2, leader_commit=3
+        )
+        assert reply["success"] and node.values() == [8]
+        node.start("n1")
+
+
+def test_7_only_a_responsive_follower_gets_a_snapshot() -> None:
     """Snapshots can be large, so the leader does not send one to an unreachable node."""
-    monkeypatch.setattr("raft.LOG_KEPT", 0)
-    cluster, snapshots = RaftCluster(), list[str]()
-
-    def lost(message: Message) -> bool:
-        if message["body"]["type"] == "install_snapshot":
-            snapshots.append(message["dest"])
-        return "n2" in (message["src"], message["dest"])
-
-    cluster.advance(2)
-    cluster.lost = lost
+    cluster = RaftCluster()
+    cluster.deliver()
+    cluster.cut("n2")
+    snapshots = record_snapshots(cluster)
     for value in range(5):
         cluster.ask("n0", write(value))
         cluster.advance(0.5)
+        take_snapshot(cluster.rafts["n0"])
     assert not snapshots
-    cluster.lost = lambda message: lost(message) and False
+    cluster.heal()
     cluster.advance(2)
     assert snapshots == ["n2"] and cluster.values() == [4, 4, 4]
 
 
 def test_7_entries_already_covered_by_a_snapshot_are_skipped() -> None:
     node = Single("n1")
-    node.hear("n0", "install_snapshot", term=1, **snapshot(3, 1, 7))
+    send_snapshot(node, "n0", 3, 1)
+    node.advance(TICK)
     assert node.hear("n0", "append_entries", entries=entries(1, 1))["success"]
-    reply = node.hear("n0", "append_entries", entries=entries(1, 1, 1, 1))
-    assert (reply["match_index"], node.raft.log.last_index, node.values()) == (4, 4, [7])
+    assert node.hear("n0", "append_entries", entries=entries(1, 1, 1, 1))["success"]
+    assert (node.raft.log.last_index, node.values()) == (4, [7])
 
 
-def test_7_a_snapshot_from_a_deposed_leader_is_installed() -> None:
+def test_7_a_snapshot_from_a_deposed_leader_is_rejected() -> None:
     node = Single("n1")
     node.hear("n2", "append_entries", term=2)
-    reply = node.hear("n0", "install_snapshot", term=1, **snapshot(3, 1, 7))
-    assert (reply["term"], reply["match_index"], node.values()) == (2, 3, [7])
-    assert node.raft.leader == "n2"
+    reply = send_snapshot(node, "n0", 3, 1)
+    node.advance(TICK)
+    assert (reply["term"], reply["done"], node.values()) == (2, False, [None])
+    assert node.raft.role.leader == "n2"
 
 
 # Section 8: clients
@@ -593,6 +991,22 @@ def test_8_an_expired_request_is_not_forwarded_to_the_next_leader() -> None:
     assert "forward" not in [body["type"] for body in node.messages_to("n2")]
 
 
+def test_8_a_forward_to_a_node_that_runs_no_raft_is_dropped_silently() -> None:
+    node = Single("n1", cluster_id=None)
+    node.nodes["n1"].log_lines.clear()
+    body = node.message("forward", commands=[command(write(7))])
+    node.nodes["n1"].receive({"src": "n0", "dest": "n1", "body": body})  # it has no msg_id
+    assert not node.log_of("n1") and not node.inbox
+
+
+@pytest.mark.parametrize("body", [write(7), READ], ids=["write", "read"])
+def test_8_a_forward_from_another_cluster_is_dropped(body: Body) -> None:
+    node = leader()
+    node.forward("n1", body, cluster_id=CLUSTER_ID + 1)
+    keep_leading(node, 0.2)
+    assert not node.messages_to("c1") and terms(node.raft) == [1]
+
+
 def test_8_an_operation_takes_effect_once() -> None:
     cluster = RaftCluster()
     cluster.ask("n0", write(1))
@@ -602,6 +1016,27 @@ def test_8_an_operation_takes_effect_once() -> None:
     cluster.request("n0", cas)  # a delayed duplicate
     cluster.advance(1)
     assert cluster.values() == [1, 1, 1]
+
+
+def test_8_a_transaction_that_only_reads_is_a_read() -> None:
+    """It takes no entry and no room among the cached replies, so a retry reads again."""
+    cluster = RaftCluster()
+    txn = {"type": "txn", "txn": [["r", 1, None]], "msg_id": 50}
+    for writes in (1, 2):
+        cluster.ask("n0", write(writes))
+        assert cluster.ask("n1", txn)["txn"] == [["r", 1, writes]]
+        assert cluster.rafts["n0"].log.last_index == 1 + writes
+        assert len(cluster.servers["n0"].sessions.replies) == writes
+
+
+def test_8_writes_share_a_command_but_transactions_do_not() -> None:
+    node, txn = Single("n1"), {"type": "txn", "txn": [["w", 1, 7]]}
+    for body in (write(1), write(2), txn, txn, write(3), txn):
+        node.request("n1", body)
+    node.hear("n0", "append_entries", term=1)
+    (forward,) = sent(node, "n0", "forward")
+    batches = [[op["type"] for _, op, _ in json.loads(each)[1]] for each in forward["commands"]]
+    assert batches == [["write", "write", "txn"], ["txn"], ["write", "txn"]]
 
 
 def test_8_msg_ids_may_be_negative() -> None:
@@ -646,7 +1081,15 @@ def test_8_an_invalid_request_is_rejected(body: Body, text: str) -> None:
     assert reply["code"] == 12 and reply["text"].startswith(text)
 
 
-@pytest.mark.parametrize("make", [Server, Raft])
+def started_server(node: Node) -> Server:
+    """Returns a replicated server that campaigns as soon as it is initialized."""
+    server = ReplicatedServer(node)
+    state = HardState(0, None, CLUSTER_ID)
+    node.on_init(lambda: server.start(Storage(), state, Log()).become_pre_candidate())
+    return server
+
+
+@pytest.mark.parametrize("make", [Server, started_server])
 def test_every_operation_is_applied_under_the_nodes_lock(
     make: Callable[[Node], Server], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -681,26 +1124,20 @@ def small_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("small_backlog")
 @pytest.mark.parametrize("body", [write(7), READ], ids=["writes", "reads"])
-def test_an_overloaded_leader_rejects_requests_and_reports_its_backlog(body: Body) -> None:
+@pytest.mark.parametrize("is_forwarded", [False, True], ids=["direct", "forwarded"])
+def test_an_overloaded_leader_replies_with_an_indefinite_error(
+    body: Body, is_forwarded: bool
+) -> None:
+    def error_code() -> int | None:
+        msg_id = node.forward("n2", body) if is_forwarded else node.request("n0", body)
+        return (node.answer(msg_id) or {}).get("code")
+
     node = Single()
     node.elect("n1")  # the new leader's no-op takes one of the three backlog slots
-    replies = [node.answer(node.request("n0", body)) for _ in range(3)]
-    assert [reply and reply["code"] for reply in replies] == [None, None, 11]
-    node.advance(0.2)
-    assert node.messages_to("n1")[-1]["backlog"] == 3
-    node.hear("n1", "append_entries_res", match_index=node.raft.log.last_index)
-    assert node.raft.forwarder.backlog() == 0
-
-
-@pytest.mark.usefixtures("small_backlog")
-def test_a_follower_rejects_requests_while_its_leader_is_overloaded() -> None:
-    node = Single("n1")
-    node.hear("n0", "append_entries", term=1, backlog=3)
-    assert node.call("n1", write(7))["code"] == 11
-    node.hear("n0", "append_entries", backlog=2)
-    node.request("n1", write(8))
-    forwards = [body for body in node.messages_to("n0") if body["type"] == "forward"]
-    assert [op["value"] for body in forwards for _, op, *_ in body["requests"]] == [8]
+    assert [error_code() for _ in range(3)] == [None, None, 0]
+    assert node.raft.log.last_index == (1 if body is READ else 3)
+    keep_leading(node, 0.1)
+    assert error_code() != 0
 
 
 @pytest.mark.usefixtures("small_backlog")
@@ -710,43 +1147,28 @@ def test_the_backlog_is_bounded_while_there_is_no_leader() -> None:
     assert [reply and reply["code"] for reply in replies] == [None, None, None, 11]
 
 
-# Thesis 6.2 and 6.4: isolated leaders, reads and leases
+# Thesis 6.2 and 6.4: isolated leaders and reads
 
 
 def test_6_2_a_leader_that_loses_its_majority_steps_down() -> None:
-    node = Single(size=5)
-    node.elect("n1", "n2")
-    for followers in [("n1", "n2")] * 5 + [("n1",)] * 2:
-        assert node.raft.role == "leader"
-        for follower in followers:
-            node.hear(follower, "append_entries_res", match_index=1)
-        node.advance(0.25)
-    node.advance(0.05)  # the deadline is randomized, and checked only at the next tick
-    assert node.raft.role == "pre-candidate"
+    node = leader(size=5)
+    for followers, role in [(["n1", "n2"], "leader"), (["n1"], "pre-candidate")]:
+        for _ in range(8):
+            node.advance(0.1)
+            for follower in followers:
+                node.reply(follower)
+        assert node.role == role
     assert node.ask("n0", write(7))["code"] == 11
 
 
-def test_6_4_with_a_lease_a_read_needs_no_messages() -> None:
-    node = Single(lease_reads=True)
-    node.elect("n1")
-    node.hear("n1", "append_entries_res", match_index=1)
-    node.hear("n1", "append_entries_res", round=1, sent_at=-9)  # an older reply, reordered
-    node.advance(0.26)
-    assert node.answer(node.request("n0", READ))
-
-
-@pytest.mark.parametrize("lease_reads", [False, True], ids=["default", "expired lease"])
-def test_6_4_a_read_waits_for_a_majority_to_reply_to_a_later_message(lease_reads: bool) -> None:
-    node = Single(lease_reads=lease_reads)
-    node.elect("n1")
-    node.hear("n1", "append_entries_res", match_index=1)
-    node.time += 0.28 if lease_reads else 0
-    earlier = node.messages_to("n1")[-1]["echo"]
+def test_6_4_a_read_waits_for_a_majority_to_reply_to_a_later_message() -> None:
+    """There are no leases, so it does not matter how recently the majority has replied."""
+    node = leader()
+    earlier = next_request(node, "n1")
     msg_id = node.request("n0", READ)
-    node.hear("n1", "append_entries_res", match_index=1, echo=earlier)
+    node.reply("n1", earlier)
     assert not node.answer(msg_id)
-    later = node.messages_to("n1")[-1]["echo"]  # sent without waiting for a timer
-    node.hear("n1", "append_entries_res", match_index=1, echo=later)
+    node.reply("n1")  # to a message that was sent without waiting for a timer
     assert node.answer(msg_id)
 
 
@@ -756,23 +1178,19 @@ def test_6_4_a_read_waits_for_a_majority_to_reply_to_a_later_message(lease_reads
 def test_6_4_a_follower_that_forwards_a_read_counts_toward_the_majority(
     size: int, term: int, is_served: bool
 ) -> None:
-    node = Single(size=size)
-    node.elect("n1", "n2")
-    for peer in ("n1", "n2"):
-        node.hear(peer, "append_entries_res", match_index=1)
+    node = leader(size)
     assert bool(node.answer(node.forward("n1", READ, term=term))) == is_served
 
 
-def test_6_4_a_reply_to_a_message_from_an_earlier_term_grants_no_lease() -> None:
-    """A follower rejects a message from an earlier term, so it makes no promise not to vote.
-
-    The message's timestamp can still look recent, if the leader's machine has rebooted since and
-    its clock was reset.
-    """
-    node = Single()
+def test_6_4_a_reply_to_a_message_from_an_earlier_term_confirms_no_read() -> None:
+    node = leader()
+    keep_leading(node, 1)  # the old message is from a higher round than the read
+    old = next_request(node, "n2")
     node.elect("n1")
-    node.hear("n1", "append_entries_res", leader_term=0, success=False, sent_at=9999)
-    assert node.raft.lease_end() == -math.inf
+    node.reply("n1")
+    msg_id = node.request("n0", READ)
+    node.reply("n2", old, success=False)
+    assert not node.answer(msg_id)
 
 
 def test_6_4_an_isolated_leader_serves_no_stale_reads() -> None:
@@ -793,36 +1211,16 @@ def test_6_4_an_isolated_leader_serves_no_stale_reads() -> None:
     assert written > 100
 
 
-@pytest.mark.parametrize("pre_vote", [True, False])
-def test_6_4_a_leader_does_not_vote_while_it_holds_a_lease(pre_vote: bool) -> None:
-    node = Single()
-    node.elect("n1")
-    node.hear("n1", "append_entries_res", match_index=1)
-    node.advance(0.26)
-    reply = node.hear(
-        "n2", "request_vote", term=2, pre_vote=pre_vote, last_log_index=9, last_log_term=1
-    )
-    assert not reply["granted"] and node.raft.role == "leader"
-
-
 def test_6_4_reads_are_fast_even_after_a_slow_election() -> None:
-    cluster = RaftCluster()
-    while cluster.rafts["n0"].role != "candidate":
-        cluster.step()
-    cluster.advance(0.9, delivering=False)
-    cluster.deliver()
-    assert cluster.leader() == "n0" and cluster.rafts["n0"].election_timeout > 2
+    node = Single()
+    node.hear("n1", "append_entries", term=1, election_timeout=MAX_TIMEOUT)
+    node.elect("n1")
+    node.reply("n1")
+    assert last_request(node, "n1")["election_timeout"] > 2
     for _ in range(20):
-        assert cluster.ask("n0", READ)["code"] == 20
-        cluster.advance(0.5)
-
-
-def test_6_4_a_follower_uses_the_election_timeout_of_its_current_leader() -> None:
-    node = Single("n1")
-    node.hear("n0", "append_entries", term=1, election_timeout=10.0)
-    node.hear("n2", "append_entries", term=2, election_timeout=0.3)
-    node.until(lambda: node.raft.role == "pre-candidate", seconds=0.7)
-    assert node.hear("n0", "request_vote", term=3)["granted"]
+        msg_id = node.request("n0", READ)
+        node.reply("n1")
+        assert node.answer(msg_id)
 
 
 # Thesis 9.6: Pre-Vote
@@ -833,17 +1231,36 @@ def test_9_6_a_node_that_cannot_win_does_not_start_a_term() -> None:
     cluster.deliver()
     cluster.cut("n2")
     cluster.advance(10)
-    assert cluster.rafts["n2"].role == "pre-candidate"
+    assert role_of(cluster.rafts["n2"]) == "pre-candidate"
     cluster.heal()
     cluster.advance(10)
-    assert {(raft.term, raft.leader) for raft in cluster.rafts.values()} == {(1, "n0")}
+    assert {(raft.term, raft.role.leader) for raft in cluster.rafts.values()} == {(1, "n0")}
 
 
 def test_9_6_a_pre_vote_is_not_binding() -> None:
     node = Single("n1")
-    assert node.hear("n2", "request_vote", term=1, pre_vote=True)["granted"]
-    assert node.hear("n0", "request_vote", term=1, pre_vote=True)["granted"]
+    assert node.hear("n2", "request_vote", term=1, pre_vote=True)["vote_granted"]
+    assert node.hear("n0", "request_vote", term=1, pre_vote=True)["vote_granted"]
     assert (node.raft.term, node.raft.voted_for) == (0, None)
+
+
+def test_9_6_a_granted_pre_vote_is_never_counted_as_a_vote() -> None:
+    node = Single()
+    pre_vote = last_request(node, "n2")
+    node.reply("n1")
+    node.reply("n2", pre_vote)
+    assert (node.role, node.raft.term) == ("candidate", 1)
+
+
+@pytest.mark.parametrize("node_id", ["n0", "n1"], ids=["leader", "follower"])
+def test_9_6_a_node_with_a_live_leader_refuses_pre_votes_but_not_votes(node_id: str) -> None:
+    cluster = RaftCluster()
+    cluster.deliver()
+    request = {"type": "request_vote", "cluster_id": CLUSTER_ID, "term": 2}
+    request |= {"last_log_term": 1, "last_log_index": 9}
+    for pre_vote in (True, False):
+        cluster.request(node_id, request | {"pre_vote": pre_vote}, "n2")
+        assert cluster.mail.pop()["body"]["vote_granted"] == (not pre_vote)
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -869,14 +1286,9 @@ def test_9_6_a_node_that_cannot_win_does_not_keep_others_from_campaigning() -> N
 
 
 def test_9_6_a_node_that_cannot_hear_the_leader_does_not_depose_it() -> None:
-    """n1 asks n0 for a pre-vote while n2's replies are lost and n0's lease has expired."""
     cluster = RaftCluster()
-    cluster.advance(2)
-    leader = cluster.rafts["n0"]
-    cluster.lost = lambda msg: (msg["src"], msg["dest"]) in {("n0", "n1"), ("n2", "n0")}
-    cluster.until(lambda: cluster.rafts["n1"].role == "pre-candidate")
-    assert leader.lease_end() < cluster.time
     cluster.deliver()
     cluster.lost = lambda msg: (msg["src"], msg["dest"]) == ("n0", "n1")
     cluster.advance(5)
-    assert (leader.role, leader.term) == ("leader", 1)
+    assert role_of(cluster.rafts["n1"]) == "pre-candidate"
+    assert (cluster.leader(), cluster.rafts["n0"].term) == ("n0", 1)

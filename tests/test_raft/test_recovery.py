@@ -10,30 +10,33 @@ from typing import Any
 
 import pytest
 
-from tools.cluster import READ, WRITE_OK, RaftCluster, Single, entries, terms, write
+import raft
+from node import Body, Message
+from tools.cluster import CLUSTER_ID, READ, WRITE_OK, RaftCluster, Single, chunks, entries, write
 
-NO_CLUSTER = [0, False]
+BLANK: Body = {"cluster_id": None, "term": 0, "position": None}  # a peer that runs no Raft
 
 
-def wiped(size: int = 3, folder: Path | None = None) -> Single:
-    """Returns a node n1 that has no state, but has seen a heartbeat from an existing cluster."""
-    node = Single("n1", size, folder, is_blank=True)
-    node.hear("n0", "append_entries", term=3)
+def blank(size: int = 3, folder: Path | None = None, node_id: str = "n1") -> Single:
+    """Returns a node that has no state, and has begun to probe."""
+    node = Single(node_id, size, folder, cluster_id=None)
+    node.until(lambda: node.requests_to("n2" if size > 2 else "n0"))
     return node
 
 
-def finish_first_round(node: Single, term: int = 0) -> Single:
-    for peer in node.nodes["n1"].other_node_ids:
-        node.hear(peer, "probe_res", term=term)
-    return node
+def finish_round(node: Single, default: Body | None = None, **replies: Body) -> None:
+    """Has every peer reply to its latest probe, by default with term 3 and an empty log."""
+    node.advance(raft.PROBE_INTERVAL)
+    for peer in node.peers(node.node_id):
+        node.reply(peer, **replies.get(peer, default or {"term": 3}))
 
 
 def recovered(folder: Path | None = None) -> Single:
     """Returns n1 after recovery. The most up-to-date log of its peers ends at index 2, term 3."""
-    node = finish_first_round(wiped(folder=folder))
-    node.hear("n0", "probe_res", term=3, position=[3, 2])
-    node.hear("n2", "probe_res", term=4, position=[2, 9])
-    assert not node.raft.recovery
+    node = blank(folder=folder)
+    finish_round(node)
+    finish_round(node, n0={"term": 3, "position": [3, 2]}, n2={"term": 4, "position": [2, 9]})
+    assert node.server.raft
     return node
 
 
@@ -43,204 +46,270 @@ def types_sent(node: Single) -> set[str]:
 
 def grants_vote(node: Single, term: int, position: tuple[int, int], **fields: Any) -> bool:
     last_log = {"last_log_term": position[0], "last_log_index": position[1]}
-    return bool(node.hear("n2", "request_vote", term=term, **last_log, **fields).get("granted"))
+    return bool(
+        node.hear("n2", "request_vote", term=term, **last_log, **fields).get("vote_granted")
+    )
 
 
 # Step 1: probes
 
 
-def test_1_a_node_probes_all_peers_until_it_has_recovered() -> None:
-    node = wiped()
-    node.advance(0.4)
-    assert [len(node.messages_to(peer)) for peer in ("n0", "n2")] == [2, 2]
+def test_1_a_node_probes_the_peers_that_have_not_replied_in_this_round() -> None:
+    node = blank(5)
+    for peer in ("n0", "n2", "n3"):
+        node.reply(peer, term=3)
+    node.advance(2.5 * raft.PROBE_INTERVAL)
+    assert [len(node.requests_to(peer)) for peer in node.peers("n1")] == [1, 1, 1, 3]
 
 
 def test_1_replies_to_an_earlier_incarnation_are_ignored() -> None:
-    node = wiped()
-    old_nonce = node.raft.nonce
+    node = blank()
+    old_probes = {peer: node.requests_to(peer)[-1] for peer in node.peers("n1")}
     node.start("n1")
-    for peer in ("n0", "n2") * 2:
-        node.hear(peer, "probe_res", term=3, nonce=old_nonce)
-    assert node.raft.recovery
+    node.advance(raft.FIRST_PROBE_DELAY)
+    for peer, probe in old_probes.items():
+        node.reply(peer, probe, term=3)
+    finish_round(node)
+    assert not node.server.raft
 
 
-def test_1_votes_for_an_earlier_incarnation_are_ignored() -> None:
-    node = Single()
-    node.hear("n1", "request_vote_res", pre_vote=True)
-    node.hear("n1", "request_vote_res", nonce=node.raft.nonce + 1)
-    assert node.raft.role == "candidate"
+def test_1_replies_to_an_earlier_round_are_ignored() -> None:
+    node = blank()
+    first_probes = {peer: node.requests_to(peer)[-1] for peer in node.peers("n1")}
+    finish_round(node)
+    for peer, probe in first_probes.items():
+        node.reply(peer, probe, term=3)
+    assert not node.server.raft
 
 
 def test_1_only_the_first_node_sends_at_startup() -> None:
     """Maelstrom starts the first node last, so only it can be sure that its peers exist."""
-    cluster = RaftCluster()
-    cluster.advance(0.5, delivering=False)
+    cluster = RaftCluster(cluster_id=None)
+    cluster.advance(0.9, delivering=False)
     assert {message["src"] for message in cluster.mail} == {"n0"}
 
 
-# Step 2: a new cluster, or lost state
-
-
-def test_2_a_recovering_node_does_not_vote_campaign_acknowledge_or_forward() -> None:
-    node = wiped()
-    # n2 has no state either, so n1 and n2 together could be mistaken for a new cluster.
-    node.hear("n2", "probe_res", term=0, has_state=False, cluster=NO_CLUSTER)
+def test_1_a_node_without_state_does_not_vote_campaign_acknowledge_or_forward() -> None:
+    node = blank()
     node.request("n1", READ)
-    for pre_vote in (True, False):
-        grants_vote(node, 4, (9, 9), pre_vote=pre_vote)
+    for type in ("request_vote", "append_entries"):
+        assert node.hear("n0", type, term=3)["code"] == 11
     node.advance(5)
     assert types_sent(node) == {"probe", "error"}
 
 
-def test_2_a_blank_node_does_not_vote_for_a_peer_that_has_state() -> None:
-    """n2 has a term but an empty log, so it may lack entries that n1 had before being wiped."""
-    node = Single("n1", is_blank=True)
-    node.hear("n2", "probe_res", term=1, cluster=NO_CLUSTER)
-    grants_vote(node, 2, (0, 0))
-    node.advance(5)
-    assert types_sent(node) == {"probe"}
+# Step 2: the leader resets the node's progress
 
 
-def test_2_a_peer_that_lost_its_state_is_not_blank() -> None:
-    node = Single("n1", is_blank=True)
-    for peer in ("n0", "n2"):
-        fields = {"has_state": False, "has_lost_state": peer == "n0", "cluster": NO_CLUSTER}
-        node.hear(peer, "probe_res", term=0, **fields)
-    node.advance(5)
-    assert types_sent(node) == {"probe"}
+def test_2_a_leader_forgets_the_progress_of_a_node_that_probes() -> None:
+    node = Single(size=5)
+    node.elect("n1", "n2")
+    node.reply("n1")
+    node.hear("n1", "probe")
+    node.reply("n2")
+    assert node.raft.commit_index == 0
 
 
-def test_2_a_new_cluster_starts_with_a_bare_majority() -> None:
-    cluster = RaftCluster(5)
-    cluster.cut("n0")
-    cluster.cut("n1")
-    cluster.advance(5)
-    assert cluster.ask("n2", write(7)) == WRITE_OK
-    cluster.heal()
-    cluster.advance(1)
-    assert cluster.values() == [7] * 5
+def test_2_a_leader_ignores_replies_from_before_the_probe() -> None:
+    node = Single()
+    node.elect("n1")
+    earlier = node.requests_to("n1")[-1]
+    node.hear("n1", "probe")
+    node.reply("n1", earlier)
+    assert node.raft.commit_index == 0
+    node.reply("n1")
+    assert node.raft.commit_index == 1
 
 
-@pytest.mark.parametrize("successor_fails", [False, True])
-def test_2_a_first_leader_that_never_committed_rejoins_without_recovery(
-    successor_fails: bool,
+# Step 3: two rounds with the same processes
+
+
+def test_3_the_term_is_the_highest_of_all_rounds_and_the_floor_is_from_the_last() -> None:
+    node = blank()
+    finish_round(node, {"term": 9, "position": [9, 9]})
+    assert not node.server.raft
+    finish_round(node, {"term": 3, "position": [3, 5]})
+    assert (node.raft.term, node.raft.vote_floor) == (9, (3, 5))
+
+
+def test_3_a_majority_of_replies_does_not_end_a_round() -> None:
+    node = blank(5)
+    finish_round(node)
+    for peer in ("n0", "n2", "n3"):
+        node.reply(peer, term=3)
+    assert not node.server.raft
+    node.reply("n4", term=3)
+    assert node.server.raft
+
+
+def test_3_a_peer_that_restarts_costs_another_round() -> None:
+    node, restarted = blank(), {"term": 3, "process_id": 2}
+    finish_round(node)
+    finish_round(node, n2=restarted)
+    assert not node.server.raft
+    finish_round(node, n2=restarted)
+    assert node.server.raft
+
+
+# Step 4: the first start
+
+
+@pytest.mark.parametrize("size", [1, 2, 3, 5])
+def test_4_new_nodes_agree_on_a_cluster_id_and_reply_to_init_once_they_have_a_leader(
+    size: int,
 ) -> None:
-    cluster = RaftCluster()
-    while not cluster.leader():
-        cluster.step()
-    cluster.cut("n0")
-    cluster.request("n0", write("lost"))
-    cluster.advance(3)
-    cluster.ask("n1", write(7))
-    cluster.advance(1)
+    cluster = RaftCluster(size, cluster_id=None)
+    cluster.until(lambda: len(cluster.ready) == size, seconds=1)
+    assert len({(raft.cluster_id, raft.role.leader) for raft in cluster.rafts.values()}) == 1
+    assert cluster.leader() and cluster.ask(cluster.ids[-1], write(7)) == WRITE_OK
+
+
+def test_4_a_node_that_finds_no_leader_replies_to_init_after_five_seconds() -> None:
+    node = Single("n1", cluster_id=None)
+    node.until(lambda: node.ready)
+    assert node.time == 5
+
+
+def test_4_a_node_with_state_replies_to_init_at_once(tmp_path: Path) -> None:
+    node = Single("n1", folder=tmp_path)
+    node.start("n1")
+    assert node.ready == ["n1", "n1"]
+
+
+@pytest.mark.parametrize(("size", "absent"), [(3, ["n2"]), (5, ["n4"]), (5, ["n0", "n1"])])
+def test_4_a_new_cluster_serves_nothing_until_all_nodes_have_met(
+    size: int, absent: list[str], tmp_path: Path
+) -> None:
+    """If a majority could start it, so could a wiped node with those that were absent."""
+    cluster = RaftCluster(size, tmp_path, cluster_id=None)
+    for node_id in absent:
+        cluster.cut(node_id)
+    cluster.advance(20)
+    assert not cluster.rafts
+    assert {cluster.ask(node_id, write(1))["code"] for node_id in cluster.ids} == {11}
+    assert "cannot recover" not in cluster.log_of("n2")
     cluster.heal()
-    if successor_fails:
-        cluster.cut(cluster.leader())
+    cluster.advance(2)
+    assert cluster.ask("n1", write(7)) == WRITE_OK
+
+
+def test_4_a_cluster_whose_last_node_was_late_survives_the_loss_of_a_disk(tmp_path: Path) -> None:
+    cluster = RaftCluster(3, tmp_path, cluster_id=None)
+    cluster.cut("n2")
+    cluster.advance(10)
+    cluster.heal()
+    cluster.advance(2)
+    assert cluster.ask("n0", write(7)) == WRITE_OK
+    cluster.wipe("n1")
     cluster.advance(3)
-    assert cluster.values() == [7, 7, 7] and "recovering" not in cluster.log_of("n0")
+    assert cluster.values() == [7, 7, 7]
 
 
-@pytest.mark.parametrize("type", ["request_vote", "append_entries"])
-def test_2_a_node_with_a_committed_cluster_id_ignores_requests_with_another_id(type: str) -> None:
-    node = Single("n1")
-    node.hear("n0", "append_entries", term=1, entries=entries(1))
-    node.advance(0.3)
-    node.hear("n2", type, term=2, last_log_term=1, last_log_index=9, cluster=[6, False])
-    assert (node.raft.term, terms(node.raft)) == (1, [1])
+def test_4_a_wiped_node_does_not_start_a_second_cluster_with_nodes_that_are_behind(
+    tmp_path: Path,
+) -> None:
+    """n4 sees no term, and n3 misses a write. A pre-vote for n4 is delayed until n2 is wiped."""
+    cluster, held = RaftCluster(5, tmp_path, cluster_id=None), list[Message]()
+    cluster.until(lambda: len(cluster.rafts) == 5)
+    cluster.nodes["n4"].take_turn(cluster.rafts["n4"].become_pre_candidate)
+    for _ in range(len(cluster.mail)):
+        cluster.step()
+    held += (m for m in cluster.mail if (m["src"], m["dest"]) == ("n3", "n4"))
+    assert held[-1]["body"]["vote_granted"]
+    cluster.cut("n4")
+    cluster.until(lambda: cluster.leader() == "n0")
+    assert cluster.ask("n0", write("old")) == WRITE_OK
+    cluster.cut("n3")
+    assert cluster.ask("n0", write("new")) == WRITE_OK
+    cluster.heal()
+    for node_id in ("n0", "n1"):
+        cluster.cut(node_id, "n2", "n3", "n4")
+    cluster.wipe("n2")
+    cluster.mail += held
+    cluster.advance(10)
+    assert cluster.ask("n3", READ)["code"] == 11
+    cluster.heal()
+    cluster.advance(5)
+    assert cluster.ask("n3", READ)["value"] == "new"
 
 
-def test_2_an_uncommitted_log_is_discarded_if_the_leader_has_another_cluster_id() -> None:
-    node = Single("n1")
-    node.hear("n0", "append_entries", term=1, entries=entries(1), cluster=[5, False])
-    reply = node.hear(
-        "n2", "append_entries", term=2, prev_log_index=1, prev_log_term=1, cluster=[6, False]
-    )
-    assert not reply["success"] and node.raft.cluster.id == 6
+def test_4_only_the_first_node_chooses_a_cluster_id() -> None:
+    first, other = blank(node_id="n0"), blank()
+    for _ in range(3):
+        finish_round(other, BLANK)
+    assert not other.server.raft
+    finish_round(other, BLANK, n2={"term": 0})
+    assert (other.raft.cluster_id, other.raft.vote_floor) == (CLUSTER_ID, None)
+    for _ in range(2):
+        finish_round(first, BLANK)
+    assert (first.raft.term, first.role) == (0, "pre-candidate")
 
 
-# Step 3: all peers must reply, and enough of them must have state
+def test_4_the_first_node_adopts_the_id_of_a_peer_that_runs() -> None:
+    node = blank(node_id="n0")
+    for _ in range(2):
+        finish_round(node, BLANK, n2={"term": 0})
+    assert node.raft.cluster_id == CLUSTER_ID
 
 
-def test_3_only_replies_to_a_second_round_show_what_is_committed() -> None:
-    """The replies to the first round of probes may be out of date.
-
-    After replying, a leader can still commit an entry by counting an acknowledgement that this node
-    sent before it was wiped.
-    """
-    node = wiped()
-    first_nonce = node.raft.nonce
-    finish_first_round(node, term=9)
-    for peer in ("n0", "n2"):
-        node.hear(peer, "probe_res", term=3, nonce=first_nonce)
-    assert node.raft.recovery
-    for peer in ("n0", "n2"):
-        node.hear(peer, "probe_res", term=3, position=[3, 5])
-    assert (node.raft.term, node.raft.catch_up_position) == (9, (3, 5))
+@pytest.mark.parametrize("sign", [{"is_damaged": True}, {"term": 1, "cluster_id": CLUSTER_ID}])
+def test_4_a_cluster_is_not_new_if_a_peer_has_a_damaged_file_or_a_term(sign: Body) -> None:
+    node = blank(node_id="n0")
+    for _ in range(4):
+        finish_round(node, BLANK, n2=BLANK | sign)
+    assert not node.server.raft and node.log_of("n0").count("cannot recover yet") == 1
 
 
-def test_3_the_second_round_waits_for_all_peers() -> None:
-    node = wiped(5)
-    first_nonce = node.raft.nonce
-    for peer in ("n0", "n2", "n3"):
-        node.hear(peer, "probe_res", term=3)
-    assert node.raft.nonce == first_nonce
+def test_4_a_cluster_is_not_new_if_the_nodes_own_file_is_damaged(tmp_path: Path) -> None:
+    (tmp_path / "n0.raft").write_text("damaged")
+    node = blank(folder=tmp_path, node_id="n0")
+    for _ in range(3):
+        finish_round(node, BLANK)
+    assert not node.server.raft and node.hear("n1", "probe")["is_damaged"]
 
 
-def test_3_a_majority_of_replies_is_not_enough() -> None:
-    node = finish_first_round(wiped(5))
-    for peer in ("n0", "n2", "n3"):
-        node.hear(peer, "probe_res", term=3)
-    assert node.raft.recovery
-    node.hear("n4", "probe_res", term=3)
-    assert not node.raft.recovery
+# Step 5: the node allows for any vote or entry that it may have forgotten
 
 
 @pytest.mark.parametrize(("size", "needed"), [(2, 1), (3, 2), (4, 2), (5, 3)])
-def test_3_the_peers_with_state_must_overlap_with_every_majority(size: int, needed: int) -> None:
-    node = finish_first_round(wiped(size))
-    peers = node.nodes["n1"].other_node_ids
-    for number, peer in enumerate(peers):
-        node.hear(peer, "probe_res", term=3, has_state=number < needed - 1)
-    assert node.raft.recovery
-    node.hear(peers[-1], "probe_res", term=3)
-    assert not node.raft.recovery
+def test_5_the_peers_with_state_must_overlap_with_every_majority(size: int, needed: int) -> None:
+    node = blank(size)
+    peers, behind = node.peers("n1"), {"term": 3, "position": None}
+    for _ in range(2):
+        finish_round(node, **dict.fromkeys(peers[needed - 1 :], behind))
+    assert not node.server.raft
+    finish_round(node, **dict.fromkeys(peers[needed:], behind))
+    assert node.server.raft
 
 
-def test_3_a_peer_with_another_clusters_log_does_not_count() -> None:
-    node = finish_first_round(wiped())
-    node.hear("n0", "probe_res", term=3)
-    node.hear("n2", "probe_res", term=3, cluster=[99, True])
-    assert node.raft.recovery
-    # An uncommitted cluster id is no conflict: it comes from a first leader that never committed.
-    node.hear("n2", "probe_res", term=3, cluster=[99, False])
-    assert not node.raft.recovery
+def test_5_the_peers_must_be_of_one_cluster() -> None:
+    node = blank()
+    for _ in range(3):
+        finish_round(node, n2={"term": 3, "cluster_id": 99})
+    assert not node.server.raft and "different clusters" in node.log_of("n1")
 
 
-# Step 4: the node allows for any vote or entry that it may have forgotten
-
-
-def test_4_the_node_adopts_the_highest_term_and_does_not_vote_in_it() -> None:
+def test_5_the_node_adopts_the_highest_term_and_does_not_vote_in_it() -> None:
     node = recovered()
     assert not grants_vote(node, 4, (9, 9)) and grants_vote(node, 5, (9, 9))
     assert not node.hear("n0", "append_entries", term=3)["success"]
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_4_the_node_votes_as_if_it_had_the_most_up_to_date_log(
+def test_5_the_node_votes_as_if_it_had_the_most_up_to_date_log(
     restarts: bool, tmp_path: Path
 ) -> None:
     node = recovered(tmp_path)
     if restarts:
         node.start("n1")
-        node.advance(1)
     assert not grants_vote(node, 5, (3, 1)) and grants_vote(node, 5, (3, 2))
 
 
-def test_4_the_node_does_not_vote_for_another_cluster() -> None:
-    assert not grants_vote(recovered(), 5, (9, 9), cluster=[99, True])
+def test_5_the_node_does_not_vote_for_another_cluster() -> None:
+    assert not grants_vote(recovered(), 5, (9, 9), cluster_id=99)
 
 
-def test_4_the_node_does_not_campaign_until_it_has_caught_up() -> None:
+def test_5_the_node_does_not_campaign_until_it_has_caught_up() -> None:
     node = recovered()
     node.hear("n0", "append_entries", term=5, entries=entries(3))
     node.advance(5)
@@ -250,31 +319,32 @@ def test_4_the_node_does_not_campaign_until_it_has_caught_up() -> None:
     assert "request_vote" in types_sent(node)
 
 
-def test_4_the_node_reports_no_state_until_it_has_caught_up() -> None:
+def test_5_the_node_reports_no_position_until_it_has_caught_up() -> None:
     node = recovered()
-    assert not node.hear("n2", "probe")["has_state"]
+    assert node.hear("n2", "probe")["position"] is None
     node.hear("n0", "append_entries", term=5, entries=entries(3, 3))
-    assert node.hear("n2", "probe")["has_state"]
+    assert node.hear("n2", "probe")["position"] == [3, 2]
 
 
-# Step 5: the leader resets the node's progress
+def test_5_the_floor_does_not_return_if_the_log_is_truncated_later(tmp_path: Path) -> None:
+    node = recovered(tmp_path)
+    node.hear("n0", "append_entries", term=4, entries=entries(3, 3))
+    node.hear("n2", "append_entries", term=5, entries=entries(2))
+    node.start("n1")
+    assert grants_vote(node, 6, (2, 1))
 
 
-def test_5_a_leader_forgets_the_progress_of_a_node_that_probes() -> None:
-    node = Single(size=5)
-    node.elect("n1", "n2")
-    node.hear("n1", "append_entries_res", match_index=1)
-    node.hear("n1", "probe")
-    node.hear("n2", "append_entries_res", match_index=1)
-    assert node.raft.commit_index == 0
-
-
-def test_5_a_leader_ignores_replies_from_before_the_probe() -> None:
-    node = Single()
-    node.elect("n1")
-    earlier = node.messages_to("n1")[-1]["echo"]
-    node.hear("n1", "probe")
-    node.hear("n1", "append_entries_res", match_index=1, echo=earlier)
-    assert node.raft.commit_index == 0
-    node.hear("n1", "append_entries_res", match_index=1)
-    assert node.raft.commit_index == 1
+def test_5_a_snapshot_in_the_turn_that_ends_recovery_is_stored(tmp_path: Path) -> None:
+    (tmp_path / "n1.raft").write_text("damaged")
+    node = blank(folder=tmp_path)
+    finish_round(node)
+    node.reply("n0", term=3)
+    last_reply = node.message("probe_res", term=3, in_reply_to=node.requests_to("n2")[-1]["msg_id"])
+    snapshot = [node.message("install_snapshot", **chunk) for chunk in chunks(5, 3, {1: 7})]
+    bodies = [last_reply, *snapshot]
+    node.nodes["n1"].receive(*({"src": "n2", "dest": "n1", "body": body} for body in bodies))
+    node.advance(0.1)
+    node.start("n1")
+    node.advance(0.1)
+    assert node.values() == [7]
+    assert (tmp_path / "n1.damaged-1/n1.raft").read_text() == "damaged"

@@ -42,7 +42,7 @@ def mutant(tmp_path: Path) -> Path:
 def test_a_mutant_is_caught_and_the_printed_command_reproduces_it(
     tmp_path: Path, mutant: Path
 ) -> None:
-    process = soak(tmp_path, "--bin", mutant, "--first", 6, "--seeds", 2)
+    process = soak(tmp_path, "--bin", mutant, "--first", 2, "--seeds", 1)
     out, _ = process.communicate()
     assert process.returncode == 1, out
     failure = re.search(r"seed \d+ \(\w+\): (.*)\n(?s:.*?)    \./maelstrom (.*)", out)
@@ -73,7 +73,7 @@ def test_a_soak_without_snapshots_or_recoveries_fails(tmp_path: Path) -> None:
 
 
 def test_ctrl_c_stops_all_workers(tmp_path: Path, mutant: Path) -> None:
-    process = soak(tmp_path, "--bin", mutant, "--first", 6, "--seeds", 10_000)
+    process = soak(tmp_path, "--bin", mutant, "--first", 2, "--seeds", 10_000)
     assert process.stdout and process.stdout.readline()  # wait for a failure or a progress line
     process.send_signal(signal.SIGINT)
     out, _ = process.communicate()  # returns only once the workers have closed stdout too

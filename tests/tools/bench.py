@@ -178,7 +178,7 @@ def map_write_us(state: Map, keys: int) -> float:
 
 
 def measure_large_store(keys: int) -> None:
-    """Prints the cost of writing to a large Map, and of saving and sending its snapshot."""
+    """Prints the cost of writing to a large Map, and of its snapshots."""
     for size in (10, keys):
         state = Map({f"key-{number}": f"value-{number}" for number in range(size)})
         hot, uniform = map_write_us(state, 10), map_write_us(state, size)
@@ -189,18 +189,17 @@ def measure_large_store(keys: int) -> None:
 
 
 def measure_snapshots(keys: int, folder: Path) -> None:
-    """Times saving a snapshot while one node is cut off, and then sending it to that node.
+    """Times taking a snapshot while one node is cut off, sending it there, and restarting.
 
     The nodes run in this process. Their virtual clock advances by the real duration of each turn
     of the event loop, so a slow turn delays heartbeats as it would in a real cluster.
     """
     raft.configure_gc()
-    raft.LOG_KEPT = 100_000  # so that a few hundred writes trigger a snapshot
     cluster, durations = RaftCluster(3, folder), list[float]()
     cluster.advance(1)
-    for server in cluster.rafts.values():
-        server.state_machine = Map({f"key-{number}": f"value-{number}" for number in range(keys)})
-    del server
+    for server in cluster.servers.values():
+        if server.node.node_id != "n2":
+            server.state_machine = Map({f"key-{n}": f"value-{n}" for n in range(keys)})
     gc.collect()
 
     def timed(turn: Callable[..., None], *args: Any) -> None:
@@ -210,25 +209,31 @@ def measure_snapshots(keys: int, folder: Path) -> None:
         cluster.time += durations[-1]
 
     def run_until(activity: str, condition: Callable[[], object]) -> None:
-        start, term = cluster.time, cluster.rafts["n0"].term
+        start, term = cluster.time, leader.term
         durations.clear()
+        for node in cluster.nodes.values():
+            vars(node)["_turn"] = partial(timed, partial(type(node)._turn, node))
         while not condition():
             cluster.request("n0", write(1))
             cluster.advance(0.01, delivering=False)
             for _ in range(len(cluster.mail)):
                 cluster.step()
             cluster.inbox.clear()
-        elections = cluster.rafts["n0"].term - term
         longest = f"longest turn {max(durations) * 1e3:.0f} ms"
-        print(f"{activity}: {cluster.time - start:.1f} s, {longest}, {elections} elections")
+        print(
+            f"{activity}: {cluster.time - start:.1f} s, {longest}, {leader.term - term} elections"
+        )
 
-    for node in cluster.nodes.values():
-        vars(node)["_turn"] = partial(timed, node._turn)
+    leader = cluster.rafts["n0"]
     cluster.cut("n2")
-    run_until("saving a snapshot", lambda: cluster.rafts["n0"].log.base > 10)
+    raft.SNAPSHOT_THRESHOLD = -(10**12)  # always due; the log is discarded after two snapshots
+    run_until("taking snapshots", lambda: leader.log.base > 1)
+    raft.SNAPSHOT_THRESHOLD = 10**12
     cluster.heal()
-    last_index = cluster.rafts["n0"].log.last_index
-    run_until("sending it", lambda: cluster.rafts["n2"].last_applied >= last_index)
+    last_index = leader.log.last_index
+    run_until("sending one", lambda: cluster.rafts["n2"].last_applied >= last_index)
+    cluster.start("n2")
+    run_until("restoring it", lambda: cluster.rafts["n2"].last_applied >= last_index)
 
 
 def check_out(revision: str, folder: Path) -> Path:

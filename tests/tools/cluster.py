@@ -11,14 +11,26 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from node import Body
-from raft import Echo, Entry, Map, OutgoingSnapshot, Raft, Request, Sessions, Storage, parse_request
+from node import Body, Node, encode
+from raft import (
+    NO_OP,
+    Entry,
+    HardState,
+    Leader,
+    Map,
+    Position,
+    Raft,
+    ReplicatedServer,
+    Snapshot,
+    Startup,
+    Transfer,
+    parse_request,
+)
 from tools.world import InProcessNode, World
 
 READ = {"type": "read", "key": 1}
 WRITE_OK = {"type": "write_ok"}
-# The `ClusterId` (id, is_committed) that the peers of a `Single` node send by default.
-CLUSTER_ID = [7, True]
+CLUSTER_ID = 7  # of a cluster that skips the first start
 
 ServerT = TypeVar("ServerT")
 
@@ -27,28 +39,42 @@ def write(value: Any, key: Any = 1) -> Body:
     return {"type": "write", "key": key, "value": value}
 
 
-def request(body: Body, msg_id: int = 1) -> Request:
-    """Returns a request from client c1, in the form that nodes forward and log."""
-    return parse_request({"src": "c1", "body": {"msg_id": msg_id, **body}})
+def command(body: Body, msg_id: int = 1, checked_index: int = 0) -> str:
+    """Returns the command for a request from client c1."""
+    client, op, digest, _ = parse_request({"src": "c1", "body": {"msg_id": msg_id, **body}})
+    return encode([checked_index, [[client, op, digest]]])
 
 
 def entries(*terms: int) -> list[Entry]:
     """Returns one no-op entry for each of these terms."""
-    return [Entry(term) for term in terms]
+    return [Entry(term, NO_OP) for term in terms]
 
 
 def terms(raft: Raft) -> list[int]:
     """Returns the terms of the entries in a node's log."""
-    return [entry.term for entry in raft.log.entries[1:]]
+    return [entry.term for entry in raft.log.after(raft.log.base)]
 
 
-def chunks(index: int, term: int, items: dict[Any, Any], round: int = 1) -> list[Body]:
-    """Returns the chunks of a snapshot that holds `items` and ends at this index and term."""
-    reader = OutgoingSnapshot([term, round], index, term, Map(items), Sessions())
-    result = [reader.chunk]
-    while reader.advance():
-        result.append(reader.chunk)
-    return result
+def chunks(index: int, term: int, items: dict[Any, Any]) -> list[Body]:
+    """Returns the install_snapshot fields for each chunk of a snapshot that holds `items`."""
+    server = ReplicatedServer(Node())
+    server.state_machine = Map(items)
+    snapshot = Snapshot(Position(term, index), tuple(server.snapshot()))
+    numbers = range(len(snapshot.chunks))
+    return [Transfer(snapshot, number).request(term, 0.3)._asdict() for number in numbers]
+
+
+def role_of(raft: Raft) -> str:
+    """Returns "follower", "pre-candidate", "candidate" or "leader"."""
+    name = type(raft.role).__name__.lower()
+    return f"pre-{name}" if getattr(raft.role, "is_pre_vote", False) else name
+
+
+def close_files(storage: object) -> None:
+    """Closes the files of a node that is killed, which releases its lock."""
+    for name in ("file", "new_file", "lock_file"):
+        if file := getattr(storage, name, None):
+            file.close()
 
 
 class BaseCluster(World, Generic[ServerT]):
@@ -60,7 +86,7 @@ class BaseCluster(World, Generic[ServerT]):
     def __init__(self, ids: list[str]) -> None:
         super().__init__()
         self.ids = ids
-        self.rafts: dict[str, ServerT] = {}  # the running servers
+        self.servers: dict[str, ServerT] = {}  # those that are running
         self.cuts: set[frozenset[str]] = set()  # pairs of nodes that cannot reach each other
         self.lost = lambda message: self.is_cut(message["src"], message["dest"])
 
@@ -72,7 +98,7 @@ class BaseCluster(World, Generic[ServerT]):
         """Starts these nodes, or restarts them if they are running."""
         for node_id in node_ids:
             self.close(node_id)
-            self.rafts[node_id] = self.add(node_id, partial(self.make_server, node_id))
+            self.servers[node_id] = self.add(node_id, partial(self.make_server, node_id))
         for node_id in node_ids:
             self.request(node_id, {"type": "init", "node_id": node_id, "node_ids": self.ids}, "c0")
 
@@ -80,14 +106,11 @@ class BaseCluster(World, Generic[ServerT]):
         """Stops these nodes, and drops the messages in flight to and from them."""
         for node_id in node_ids:
             self.close(node_id)
-            del self.rafts[node_id], self.nodes[node_id]
+            del self.servers[node_id], self.nodes[node_id]
         self.mail = deque(m for m in self.mail if {m["src"], m["dest"]}.isdisjoint(node_ids))
 
     def close(self, node_id: str) -> None:
-        """Closes a node's database, if it has one."""
-        storage = getattr(self.rafts.get(node_id), "storage", None)
-        if storage and storage.db:
-            storage.db.close()
+        """Releases whatever the operating system would release if the node were killed."""
 
     def cut(self, node_id: str, *others: str) -> None:
         """Cuts the links between a node and these others (by default, all of its peers)."""
@@ -104,8 +127,11 @@ class BaseCluster(World, Generic[ServerT]):
         return [other for other in self.ids if other != node_id]
 
 
-class RaftCluster(BaseCluster[Raft]):
-    """Nodes n0, n1, ... running raft.py. n0 becomes leader of term 1 on the first `deliver()`.
+class RaftCluster(BaseCluster[ReplicatedServer]):
+    """Nodes n0, n1, ... running raft.py.
+
+    The cluster skips the first start, so n0 becomes leader of term 1 on the first `deliver()`.
+    Pass `cluster_id=None` for nodes that begin without any state, as real ones do.
 
     Nodes persist their state in `folder`, if given. If `real` is not empty, only the nodes that it
     lists are started.
@@ -117,28 +143,45 @@ class RaftCluster(BaseCluster[Raft]):
         folder: Path | None = None,
         real: Sequence[str] = (),
         seed: int = 1,
-        lease_reads: bool = False,
+        cluster_id: int | None = CLUSTER_ID,
     ) -> None:
         super().__init__([f"n{number}" for number in range(size)])
-        self.folder, self.seed, self.lease_reads = folder, seed, lease_reads
+        self.folder, self.seed, self.cluster_id = folder, seed, cluster_id
+        self.startups: dict[str, Startup] = {}
         self.start(*(real or self.ids))
 
-    def make_server(self, node_id: str, node: InProcessNode) -> Raft:
-        node.random.seed(f"{self.seed} {node_id} {self._incarnations[node_id]}")
-        return Raft(node, Storage(str(self.folder)) if self.folder else None, self.lease_reads)
+    def make_server(self, node_id: str, node: InProcessNode) -> ReplicatedServer:
+        incarnation = self._incarnations[node_id]
+        node.random.seed(f"{self.seed} {node_id} {incarnation}")
+        node.fail_stop = True
+        startup = self.startups[node_id] = Startup(ReplicatedServer(node), self.folder)
+        if incarnation == 0 and self.cluster_id is not None:
+            vars(startup)["recover"] = partial(
+                startup.on_recovered, HardState(0, None, self.cluster_id)
+            )
+        return startup.server
+
+    def close(self, node_id: str) -> None:
+        if node_id in self.startups:
+            close_files(self.startups[node_id].storage)
+
+    @property
+    def rafts(self) -> dict[str, Raft]:
+        """The nodes that run Raft, as opposed to those that are down or have no state."""
+        return {id: server.raft for id, server in self.servers.items() if server.raft}
 
     def wipe(self, *node_ids: str) -> None:
         """Deletes the files of these nodes, and restarts them."""
         for node_id in node_ids:
-            self.close(node_id)
-            for path in self.folder.glob(f"{node_id}.*") if self.folder else ():
-                path.unlink()
+            if self.folder:
+                (self.folder / f"{node_id}.raft").unlink()
         self.start(*node_ids)
 
     def leader(self) -> str:
         """Returns the leader of the latest term, or "" if that term has no leader."""
-        term = max(raft.term for raft in self.rafts.values())
-        leaders = (id for id, raft in self.rafts.items() if raft.leadership and raft.term == term)
+        rafts = self.rafts.items()
+        term = max((raft.term for _, raft in rafts), default=0)
+        leaders = (id for id, raft in rafts if isinstance(raft.role, Leader) and raft.term == term)
         return next(leaders, "")
 
     def ask(self, node_id: str, body: Body, seconds: float = 1) -> Body:
@@ -149,19 +192,35 @@ class RaftCluster(BaseCluster[Raft]):
 
     def values(self) -> list[Any]:
         """Returns the value of key 1 on each node."""
-        return [raft.state_machine.map.get(1) for raft in self.rafts.values()]
+        return [server.state_machine.map.get(1) for server in self.servers.values()]
 
     def log_of(self, node_id: str) -> str:
         """Returns what a node has logged since its last start."""
         return "\n".join(self.nodes[node_id].log_lines)
 
 
+# The fields that `Single` gives a peer's message unless the test sets them
+DEFAULTS: dict[str, Body] = {
+    "request_vote": {"pre_vote": False, "last_log_index": 0, "last_log_term": 0},
+    "request_vote_res": {"vote_granted": True},
+    "append_entries": {
+        "prev_log_index": 0,
+        "prev_log_term": 0,
+        "entries": [],
+        "leader_commit": 0,
+        "election_timeout": 0.3,
+    },
+    "append_entries_res": {"success": True},
+    "install_snapshot_res": {"done": False},
+    "forward": {"commands": [], "reads": []},
+    "probe_res": {"process_id": 1, "is_damaged": False, "position": [0, 0]},
+}
+
+
 class Single(RaftCluster):
     """A cluster in which only one node runs, and the test plays the part of its peers.
 
-    A node without state normally begins by probing its peers (see `raft.Recovery`). This node skips
-    that step unless `is_blank` is set. If it skips the step and is n0, it requests pre-votes at
-    once.
+    If the node is n0 and skips the first start, it requests pre-votes at once.
     """
 
     def __init__(
@@ -169,76 +228,64 @@ class Single(RaftCluster):
         node_id: str = "n0",
         size: int = 3,
         folder: Path | None = None,
-        lease_reads: bool = False,
-        is_blank: bool = False,
+        cluster_id: int | None = CLUSTER_ID,
     ) -> None:
-        super().__init__(size, folder, [node_id], lease_reads=lease_reads)
         self.node_id = node_id
-        if not is_blank and self.raft.recovery:
-            self.raft.recovery = None
-            self.inbox.clear()
-            if node_id == "n0":
-                self.nodes[node_id].take_turn(self.raft.become_pre_candidate)
+        super().__init__(size, folder, [node_id], cluster_id=cluster_id)
+
+    @property
+    def server(self) -> ReplicatedServer:
+        return self.servers[self.node_id]
 
     @property
     def raft(self) -> Raft:
         return self.rafts[self.node_id]
 
-    def message(self, type: str, /, **fields: Any) -> Body:
-        """Returns the body of a peer's message, with defaults for any fields that are not given.
+    @property
+    def role(self) -> str:
+        return role_of(self.raft)
 
-        By default, the `echo` field marks the message as a reply to the node's latest request. Pass
-        `nonce`, `leader_term`, `round` or `sent_at` to override parts of that field.
-        """
-        raft, sent_at = self.raft, fields.pop("sent_at", self.time)
-        round = fields.pop("round", raft.leadership.round - 1 if raft.leadership else 1)
-        nonce, term = fields.pop("nonce", raft.nonce), fields.pop("leader_term", raft.term)
-        echo = Echo(nonce, term, round, sent_at)
-        vote = {"pre_vote": False, "cluster": [0, False]}
-        defaults: dict[str, Body] = {
-            "request_vote": {**vote, "last_log_index": 0, "last_log_term": 0},
-            "request_vote_res": {**vote, "granted": True},
-            "append_entries": {
-                "prev_log_index": 0,
-                "prev_log_term": 0,
-                "entries": [],
-                "leader_commit": 0,
-                "election_timeout": 0.3,
-                "backlog": 0,
-            },
-            "append_entries_res": {"success": True, "match_index": 0},
-            "install_snapshot": {"election_timeout": 0.3},
-            "install_snapshot_res": {"wants_next": True, "match_index": 0},
-            "probe": {"term": 0, "cluster": [0, False]},
-            "probe_res": {
-                "position": [0, 0],
-                "has_state": True,
-                "has_lost_state": False,
-            },
-        }
-        cluster = raft.cluster if raft.cluster.id else CLUSTER_ID
-        header = {"type": type, "term": raft.term, "cluster": cluster, "echo": echo}
-        return header | defaults.get(type, {}) | fields
+    def message(self, type: str, /, **fields: Any) -> Body:
+        """Returns the body of a peer's message, with defaults for any fields that are not given."""
+        term = self.raft.term if self.server.raft else 0
+        header = {"type": type, "term": term, "cluster_id": CLUSTER_ID}
+        return header | DEFAULTS.get(type, {}) | fields
 
     def hear(self, peer: str, type: str, /, **fields: Any) -> Body:
-        """Delivers a message from a peer. Returns the node's last message to that peer, or {}."""
-        body = self.message(type, **fields)
+        """Delivers a request from a peer, and returns the node's reply, or {}."""
+        return self.answer(self.request(self.node_id, self.message(type, **fields), peer)) or {}
+
+    def reply(self, peer: str, request: Body | None = None, /, **fields: Any) -> None:
+        """Delivers a peer's reply to a request of the node, by default the latest one.
+
+        The node accepts only one reply to each request.
+        """
+        request = request or self.requests_to(peer)[-1]
+        body = self.message(f"{request['type']}_res", in_reply_to=request["msg_id"], **fields)
         self.nodes[self.node_id].receive({"src": peer, "dest": self.node_id, "body": body})
-        return [{}, *self.messages_to(peer)][-1]
 
     def forward(self, peer: str, body: Body, **fields: Any) -> int:
         """Delivers a client request as if this peer had forwarded it. Returns its msg_id."""
-        self._msg_id += 1
-        self.hear(peer, "forward", requests=[request(body, self._msg_id)], **fields)
-        return self._msg_id
+        msg_id = self._msg_id = self._msg_id + 1
+        if body["type"] == "read":
+            fields["reads"] = [["c1", {**body, "msg_id": msg_id}]]
+        else:
+            fields["commands"] = [command(body, msg_id)]
+        self.hear(peer, "forward", **fields)
+        return msg_id
 
     def messages_to(self, peer: str) -> list[Body]:
+        """Returns all that the node has sent to a peer, except the replies that `hear` returned."""
         return [message["body"] for message in self.inbox if message["dest"] == peer]
+
+    def requests_to(self, peer: str) -> list[Body]:
+        """Returns the messages to a peer that expect a reply."""
+        return [body for body in self.messages_to(peer) if "msg_id" in body]
 
     def elect(self, *voters: str) -> None:
         """Waits for the node to campaign, and grants it these peers' pre-votes and votes."""
-        self.until(lambda: self.raft.role != "follower")
-        for pre_vote in (True, False):
+        self.until(lambda: self.role == "pre-candidate")
+        for _campaign in ("pre-vote", "vote"):
             for voter in voters:
-                self.hear(voter, "request_vote_res", pre_vote=pre_vote)
-        assert self.raft.role == "leader"
+                self.reply(voter)
+        assert self.role == "leader"

@@ -25,6 +25,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import NamedTuple
 
+from support import ROOT
 from workbench.cli import flags
 from workbench.cli.flags import CRASH_STATUS, Parser, count, number
 from workbench.clock import Interrupted, interruptible, seeded_rng
@@ -43,7 +44,7 @@ PROFILES = {
         --latency 0|1|10|50|100 --nemesis partition?,loss?,duplicate?,pause?,clock?
         --nemesis-interval 0.3|0.8|2|5 --loss 0.01|0.05|0.2 --duplicate 0.01|0.05|0.2""",
     # The leader or one of its links is cut off, while clients read and write on both sides.
-    "lease": """--node-count 3|3|5 --rate 20|50|200 --time-limit 10 --latency 0|0|1|2
+    "reads": """--node-count 3|3|5 --rate 20|50|200 --time-limit 10 --latency 0|0|1|2
         --nemesis partition,clock,pause? --nemesis-interval 0.3|0.7|1.2|2
         --partition-kinds one-link|one-link,one|one,one-way""",
     # Leaders change so often that messages of several terms are in flight.
@@ -80,13 +81,12 @@ COMMON = """--simulate --strict -w lin-kv|lin-kv|txn-list-append|txn-rw-register
 # cached reply.
 SMALL_LIMITS = "--constants " + "|".join(
     [
-        "MESSAGE_SIZE=1?,LOG_KEPT=0?,CHUNK_SIZE=300?,SESSION_WINDOW=3000?",
-        "MESSAGE_SIZE=10000?,LOG_KEPT=20000?,CHUNK_SIZE=5000?,SESSION_WINDOW=30000?",
+        "MESSAGE_SIZE=1?,SNAPSHOT_THRESHOLD=0,CHUNK_SIZE=300?,SESSION_WINDOW=3000?,BATCH_SIZE=1?",
+        "MESSAGE_SIZE=1000?,SNAPSHOT_THRESHOLD=2000?,CHUNK_SIZE=5000?,SESSION_WINDOW=30000?",
+        "MAX_BACKLOG=5?,SNAPSHOT_THRESHOLD=500,MAX_SNAPSHOT_LAG=1?,SESSION_WINDOW=3000?",
     ]
 )
-# Two thirds of the seeds use the default reads, with extreme clock drift. The rest use lease reads,
-# which are safe only if clocks run at about the same speed.
-READ_MODES = "--max-clock-rate 10", "--max-clock-rate 10", "-- --lease-reads"
+EXTREME_CLOCKS = "--max-clock-rate 10"  # raft.py's safety must not depend on clocks
 # Log lines that prove that these parts of raft.py ran. Each must appear in at least one run.
 COVERAGE = {"snapshots installed": "installed a snapshot", "recoveries": "recovered from its peers"}
 
@@ -97,14 +97,19 @@ def profile(seed: int) -> str:
 
 
 def is_raft_py(binary: str) -> bool:
-    """Whether a program is raft.py or a mutant of it, and so has its flags and constants."""
-    return Path(binary).is_file() and b"--lease-reads" in Path(binary).read_bytes()
+    """Whether a program is raft.py, or a mutant of it that has its constants.
+
+    The name counts too, so that renaming a constant makes the soak fail instead of testing less.
+    """
+    path = Path(binary)
+    is_original = path.resolve() == ROOT / "raft.py"
+    return is_original or (path.is_file() and b"SNAPSHOT_THRESHOLD" in path.read_bytes())
 
 
 def arguments(seed: int, binary: str) -> list[str]:
     """Returns the `./maelstrom test` arguments for this seed."""
     rng = seeded_rng(seed, "shape")
-    extras = f"{SMALL_LIMITS} {rng.choice(READ_MODES)}" if is_raft_py(binary) else ""
+    extras = f"{SMALL_LIMITS} {EXTREME_CLOCKS}" if is_raft_py(binary) else ""
     argv = ["--bin", binary, "--seed", str(seed)]
     for template in f"{COMMON} {PROFILES[profile(seed)]} {extras}".split():
         parts = rng.choice(template.split("|")).split(",")

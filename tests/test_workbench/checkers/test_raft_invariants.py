@@ -86,8 +86,7 @@ def test_every_invariant_is_checked_in_every_dialect(tmp_path: Path) -> None:
 def test_the_invariants_are_checked_for_raft_py(tmp_path: Path) -> None:
     """Guards against a change to our messages that silently disables the checks."""
     (note,) = check(simulate_with_partitions(tmp_path, ROOT / "raft.py"))
-    # Checking for truncation requires acknowledgements with in_reply_to.
-    assert {*note.details["checked"]} == {*get_args(RaftSafetyCode)} - {"no-truncation"}
+    assert {*note.details["checked"]} == {*get_args(RaftSafetyCode)}
 
 
 def test_an_early_commit_is_found_in_every_dialect(tmp_path: Path) -> None:
@@ -103,15 +102,16 @@ def test_an_early_commit_is_found_in_every_dialect(tmp_path: Path) -> None:
     ("rule", "mutant"),
     [
         ("", ""),
-        ("return values[-majority(len(values))]", "return values[-1]"),
-        ("if len(self.votes) >= self.majority:", "if self.votes:"),
+        ("sorted(values)[-self.raft.majority]", "max(values)"),
+        ("if len(self.votes) >=", "if not self.is_pre_vote or len(self.votes) >="),
     ],
 )
 def test_the_invariants_are_checked_for_raft_py_under_all_faults(
     rule: str, mutant: str, tmp_path: Path
 ) -> None:
     program = runnable(tmp_path / "raft.py", (ROOT / "raft.py").read_text().replace(rule, mutant))
-    args = "-w lin-kv --node-count 3 --time-limit 20 --rate 20 --latency 5 --constants LOG_KEPT=0"
+    args = "-w lin-kv --node-count 3 --time-limit 20 --rate 20 --latency 5"
+    args += " --constants SNAPSHOT_THRESHOLD=0"
     run = simulate(tmp_path, program, f"{args} --nemesis corrupt,partition --nemesis-interval 1")
     types = {message.type for message in run.messages}
     assert types >= {"probe", "forward", "append_entries_res", "request_vote_res"}

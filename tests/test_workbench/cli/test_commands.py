@@ -203,7 +203,7 @@ def test_raft_py_survives_kills_unless_run_in_memory(is_in_memory: bool, folder:
     args = [*SHORT, "--nemesis=kill", "--nemesis-interval=0.5", "--time-limit=20"]
     status, out, _ = maelstrom(folder, *args, "--", *["--in-memory"] * is_in_memory)
     assert status == is_in_memory and "Warning" not in out
-    where = "in memory only" if is_in_memory else "data/n0/n0.db"
+    where = "in memory only" if is_in_memory else "data/n0/n0.raft"
     assert where in (folder / "store/latest/node-logs/n0.log").read_text()
 
 

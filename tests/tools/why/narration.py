@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Sequence
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
-from node import Message
+from node import Body, Message
+from raft import NO_OP
 from workbench.report.diagnostics.template import joined
 
 MESSAGE_NAMES = {
     "request_vote": "vote request",
     "request_vote_res": "vote",
-    "append_entries_res": "heartbeat reply",
     "install_snapshot": "snapshot",
-    "install_snapshot_res": "snapshot reply",
     "forward": "forwarded request",
 }
 
@@ -42,7 +42,6 @@ class Kind(Enum):
     HEAL = auto()
     DELAY = auto()  # a message was held back
     RELEASE = auto()  # a delayed message was delivered
-    WAIT = auto()
 
     ELECTED = auto()
     STEPPED_DOWN = auto()
@@ -54,7 +53,15 @@ class Kind(Enum):
 
 
 # The script causes steps of these kinds. All other steps are the servers' reactions to them.
-CAUSES = {Kind.REQUEST, Kind.CAMPAIGN, Kind.FAULT, Kind.HEAL, Kind.DELAY, Kind.RELEASE, Kind.WAIT}
+CAUSES = {Kind.REQUEST, Kind.CAMPAIGN, Kind.FAULT, Kind.HEAL, Kind.DELAY, Kind.RELEASE}
+
+
+def operation_of(command: str) -> Body:
+    """Returns the operation in a command of raft.py. In a scenario, each has only one."""
+    if command == NO_OP:
+        return {"type": "no-op"}
+    _, [(_, op, _)] = json.loads(command)
+    return dict(op)
 
 
 class EntryView(NamedTuple):
@@ -71,7 +78,7 @@ class EntryView(NamedTuple):
         if isinstance(entry, dict):
             term, op = entry["term"], entry["request"]["body"]
         else:
-            term, op = entry[0], entry[1][1] if entry[1] else {"type": "no-op"}
+            term, op = entry[0], operation_of(entry[1])
         if op["type"] == "write":
             return cls(term, "write", "x" if op["key"] == 1 else "y", op["value"])
         return cls(term, op["type"])
@@ -95,24 +102,6 @@ class ServerView(NamedTuple):
     commit_index: int
     x: int | None  # the value of x in its state machine
     unreachable: tuple[str, ...]  # the peers that it is cut off from
-    # Only with lease reads: the times at which the server's lease and its leader stickiness expire.
-    deadlines: tuple[float, ...] = ()
-
-    @classmethod
-    def of(cls, server: Any, unreachable: Sequence[str]) -> ServerView:
-        """Captures a server from tutorial.py or raft.py."""
-        compacted = [SNAPSHOT] * getattr(server.log, "base", 0)
-        entries = getattr(server.log, "entries", server.log)[1:]
-        return cls(
-            role=getattr(server, "role", "") or server.state,
-            term=server.term,
-            vote=server.voted_for,
-            leader=server.leader,
-            log=(*compacted, *map(EntryView.of, entries)),
-            commit_index=server.commit_index,
-            x=server.state_machine.map.get(1),
-            unreachable=tuple(unreachable),
-        )
 
 
 class ScenarioStep(NamedTuple):
@@ -121,7 +110,6 @@ class ScenarioStep(NamedTuple):
     kind: Kind
     subjects: Sequence[str]  # who acted: server ids, or a phrase such as "A client"
     action: str  # what they did, such as "voted for n1 in term 2"
-    time: float | None  # in seconds; None unless the scenario depends on clocks
     servers: dict[str, ServerView | None]  # None for a crashed server
     delayed: Sequence[str]  # names of the messages that are being held back
     violation: Invariant | None = None

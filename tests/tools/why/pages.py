@@ -6,12 +6,14 @@ JavaScript: each step is a radio button, and CSS shows the cluster's state after
 
 from __future__ import annotations
 
+import re
 import tempfile
 from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
 from html import escape
 from itertools import zip_longest
 from pathlib import Path
+from textwrap import dedent
 from types import ModuleType
 
 import raft
@@ -50,12 +52,6 @@ RAFT_NOTE = (
     "changes nothing."
 )
 Y_NOTE = "The writes to y are only there to take up positions in the log."
-LEASES = (
-    "This page runs raft.py with --lease-reads. After hearing from its leader, a follower refuses "
-    "to vote for one election timeout, here 0.3 s (leader stickiness, the column “sticky until”). "
-    "Once a majority has acknowledged a heartbeat, no other leader can be elected for that long. "
-    "The leader therefore holds a lease, during which it serves reads without contacting anyone."
-)
 TWO_LEADERS = (
     "Raft identifies a leader by its term, and an entry by its index and term. Followers therefore "
     "cannot distinguish two leaders of the same term, and both can commit entries and serve reads."
@@ -110,17 +106,17 @@ def render_player(titles: Sequence[str], rows: Sequence[Row], instead: str = "")
 def runs_differ(row: Row) -> bool:
     """Whether the two runs differ in this row, in the step's text or in the cluster's state."""
     visible = [
-        step and (str(step), step.time, [[*cells(view)] for view in step.servers.values()])
+        (str(step), [[*cells(view)] for view in step.servers.values()]) if step else None
         for step in row
     ]
     return visible[0] != visible[-1]
 
 
 def render_step(step: ScenarioStep | None) -> str:
-    """Renders the description of a step, plus its time and the invariant it violates, if any."""
+    """Renders the description of a step, plus the invariant it violates, if any."""
     if not step:
         return tag("span")
-    text = escape(str(step) if step.time is None else f"{step.time:.2f} s: {step}")
+    text = escape(str(step))
     if step.violation:
         return tag("span", text + tag("small", escape(step.violation.value)), class_="bad")
     return tag("span", text, class_="good")
@@ -137,8 +133,6 @@ def render_clusters(
     A cell is highlighted if it changed in this step, or if it differs between the runs.
     """
     headers = ["", "", "term", "vote", "x"]
-    if current[0].time is not None:
-        headers += "lease<br>until", "sticky<br>until"
     headers += (f"index {index}" for index in range(1, log_length + 1))
     for title, step, last in zip(titles, current, previous, strict=True):
         table = tag("tr", "".join(tag("th", header) for header in headers))
@@ -150,7 +144,7 @@ def render_clusters(
                 marks = " new" * (cell != old) + " differs" * differs
                 row += tag("td", cell[1], class_=cell[0] + marks)
             table += tag("tr", row)
-        caption = tag("figcaption", title if step.time is None else f"{title}, {step.time:.2f} s")
+        caption = tag("figcaption", title)
         delayed = f"Delayed: {joined(step.delayed)}" if step.delayed else ""
         yield tag("figure", caption + tag("table", table) + tag("p", delayed, class_="delayed"))
 
@@ -164,8 +158,6 @@ def cells(view: ServerView | None) -> Iterator[Cell]:
     yield view.role, view.role + tag("small", partition)
     for value in (view.term, view.vote, view.x):
         yield "value", str(value or "")
-    for deadline in view.deadlines:
-        yield "value", f"{deadline:.2f} s" if deadline > 0 else ""
     for index, entry in enumerate(view.log, 1):
         if entry == SNAPSHOT:
             content = tag("small", entry.label)
@@ -175,22 +167,24 @@ def cells(view: ServerView | None) -> Iterator[Cell]:
 
 
 def render_sources(rule: SafetyRule) -> str:
-    """Renders the rule's quotation, and the line that implements it before and after mutation."""
-    (location, line), *others = (locate(program, old) for program, (old, _) in rule.mutants.items())
-    old, new = rule.mutants[rule.program]
+    """Renders the rule's quotation, and the code that implements it before and after mutation."""
+    (location, lines), *others = (locate(each, edit.old) for each, edit in rule.mutants.items())
+    mutant = rule.mutants[rule.program]
     code = ""
-    for name, text in ("ins", line), ("del", line.replace(old, new)):
-        code += tag(name, escape(text.partition("  #")[0].strip()) or "(line removed)")
+    for name, text in ("ins", lines), ("del", lines.replace(mutant.old, mutant.new)):
+        uncommented = dedent(re.sub("  #.*", "", text))
+        code += tag(name, escape(uncommented.strip()) or "(line removed)")
     location += "".join(f"; see also {other}" for other, _ in others)
     quote = tag("blockquote", escape(rule.quote) + tag("cite", escape(rule.source)))
     return tag("div", quote + tag("pre", code + tag("cite", location)), class_="sources")
 
 
 def locate(program: ModuleType, text: str) -> tuple[str, str]:
-    """Finds text in a program. Returns its location ("raft.py, line 7") and the whole line."""
+    """Finds text in a program. Returns its location ("raft.py, line 7") and its whole lines."""
     path = Path(str(program.__file__))
-    lines = enumerate(path.read_text().splitlines(), 1)
-    return next((f"{path.name}, line {number}", line) for number, line in lines if text in line)
+    before, _, after = path.read_text("utf-8").partition(text)
+    lines = before.split("\n")
+    return f"{path.name}, line {len(lines)}", lines[-1] + text + after.partition("\n")[0]
 
 
 def link(rule: SafetyRule) -> str:
@@ -230,7 +224,6 @@ def render_rule(rule: SafetyRule) -> str:
         tag("h1", escape(rule.title)),
         paragraph("Without this rule:", rule.consequence),
         render_sources(rule),
-        paragraph("Background:", LEASES) if rule.lease_reads else "",
         paragraph("Scenario:", rule.story, two_leaders),
         tag("p", " ".join(notes), class_="note"),
         render_player(["Without the rule", "With the rule"], rows, rule.instead),

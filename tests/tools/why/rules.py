@@ -52,8 +52,7 @@ class SafetyRule:
     elected: bool = True
     # The remaining options apply only to raft.py.
     pre_votes: bool = False
-    lease_reads: bool = False
-    one_entry_per_message: bool = False
+    short_messages: bool = False  # if set, an AppendEntries ends with its first write
 
     @property
     def program(self) -> ModuleType:
@@ -64,10 +63,10 @@ class SafetyRule:
         """Plays the script on a program, or on its mutant. raft.py keeps its files in `folder`."""
         module = load_copy(program, self.mutants[program] if mutate else None)
         if program is raft:
-            if self.one_entry_per_message:
+            if self.short_messages:
                 vars(module)["MESSAGE_SIZE"] = 1
             scenario: Scenario = RaftScenario(
-                folder, module, self.size, self.elected, self.pre_votes, self.lease_reads
+                folder, module, self.size, self.elected, self.pre_votes
             )
         else:
             scenario = Scenario(module, self.size, self.elected)
@@ -84,7 +83,9 @@ class SafetyRule:
 def load_copy(program: ModuleType, mutant: Mutant | None) -> ModuleType:
     """Returns a private copy of a module, with the mutant's edit applied if there is one."""
     path = Path(str(program.__file__))
-    source = path.read_text()
+    source = path.read_text("utf-8")
+    # A mutant loses its assertions, which would stop it before a client sees the anomaly.
+    optimize = 1 if mutant else 0
     if mutant:
         count = source.count(mutant.old)
         assert count == 1, f"expected one occurrence in {path}, found {count}: {mutant.old}"
@@ -93,7 +94,7 @@ def load_copy(program: ModuleType, mutant: Mutant | None) -> ModuleType:
     module.__file__ = str(path)
     # Register the module, because @dataclass looks up a class's module in sys.modules.
     sys.modules[module.__name__] = module
-    exec(compile(source, path, "exec"), vars(module))
+    exec(compile(source, path, "exec", optimize=optimize), vars(module))
     return module
 
 
@@ -109,7 +110,7 @@ ELECTIONS = [
         source="Raft paper, section 5.2",
         mutants={
             tutorial: Mutant('and self.voted_for in (None, body["candidate_id"])', ""),
-            raft: Mutant("self.voted_for in (None, src) and ", ""),
+            raft: Mutant("and self.voted_for in (None, candidate)", ""),
         },
         consequence="One server votes for two candidates, and both win the same term.",
         story="""n1 and n2 cannot reach each other. n1 wins term 1 with its own vote and n3's.
@@ -153,7 +154,7 @@ ELECTIONS = [
         source="Raft paper, section 5.2",
         mutants={
             tutorial: Mutant('"candidate" or self.term != term', '"candidate"'),
-            raft: Mutant('"candidate" and body["term"] == self.term', '"candidate"'),
+            raft: Mutant("if self.role is role:", "if True:"),
         },
         consequence="A candidate wins with a stale vote from a server that now backs its rival.",
         story="""n2 votes for n1 in term 1, but the vote is delayed. n1 is then cut off, and
@@ -200,8 +201,7 @@ REPLICATION = [
                 "self.last_applied < self.commit_index", "self.last_applied < self.last_log_index"
             ),
             raft: Mutant(
-                "(self.last_applied + 1, self.commit_index)",
-                "(self.last_applied + 1, self.log.last_index)",
+                "self.last_applied < self.commit_index", "self.last_applied < self.log.last_index"
             ),
         },
         consequence="A leader acknowledges a write that only a minority has, and it is lost.",
@@ -221,7 +221,9 @@ REPLICATION = [
         source="Raft paper, section 5.1",
         mutants={
             tutorial: Mutant('if body["term"] < self.term:', "if False:"),
-            raft: Mutant('if body["term"] < self.term:', "if False:"),
+            raft: Mutant(
+                'return {"success": False, "next_index": self.log.last_index + 1}', "pass"
+            ),
         },
         consequence="A deposed leader overwrites a committed entry on a follower.",
         story="""n1 is leader of term 1, and its messages with y=1 and y=2 are delayed. The others
@@ -242,8 +244,8 @@ REPLICATION = [
         mutants={
             tutorial: Mutant(' or self.log[previous]["term"] != body["prev_log_term"]', ""),
             raft: Mutant(
-                'or self.log.has(prev_index, body["prev_log_term"])',
-                "or prev_index <= self.log.last_index",
+                "not raft.matches_leader_at(request.prev_log_term, prev_index)",
+                "prev_index > raft.log.last_index",
             ),
         },
         consequence="A follower keeps an entry that conflicts with the leader's, and applies it.",
@@ -265,7 +267,7 @@ REPLICATION = [
         source="Raft paper, figure 2",
         mutants={
             tutorial: Mutant(' and self.log[index]["term"] != entry["term"]', ""),
-            raft: Mutant(" and not self.log.has(index, term)", ""),
+            raft: Mutant("not raft.matches_leader_at(entry.term, prev_index + offset + 1)", "True"),
         },
         consequence="A delayed message makes a follower delete a committed entry.",
         story="""n1 sends y=1, but the message is delayed. Its next message carries both y=1 and
@@ -286,25 +288,21 @@ REPLICATION = [
             new entry).""",
         source="Raft paper, figure 2",
         mutants={
-            raft: Mutant(
-                'min(body["leader_commit"], match_index)',
-                'min(body["leader_commit"], self.log.last_index)',
-            ),
+            raft: Mutant("prev_index + len(entries)", "raft.log.last_index"),
         },
         consequence="A follower mistakes its own stale entries for committed ones.",
-        story="""A message may carry only part of the leader's log; here each carries one entry.
-            n3 has stale entries at indexes 3 and 4, where n1 has committed others, including x=1.
-            n1 sends n3 the entry at index 2, along with its commit index, 5. That entry matches,
+        story="""n3 has stale entries at indexes 3 and 4, where n1 has committed others, including
+            x=1. When the partition heals, n1 sends n3 a heartbeat: a message without entries. It
+            names index 2 as the preceding entry, and carries n1's commit index, 5. Index 2 matches,
             but this proves nothing about indexes 3 and 4. Without the rule, n3 marks its stale
             entries as committed. raft.py never rechecks a committed entry, so n3 later becomes
             leader without x=1.""",
         instead="n3 commits only up to index 2, where the message ends.",
-        rationale="The following messages replace its entries at indexes 3 and 4.",
+        rationale="The next message replaces its entries at indexes 3 and 4.",
         script="""write_y n1, delay append_entries, elect n3, write_y n3 2, stop_delaying,
-            end_setup, cut n3, elect n1, write n1, write_y n1 3, heartbeat n1, heal, heartbeat n1,
-            cut n1, elect n3, read n3""",
+            end_setup, cut n3, elect n1, write n1, write_y n1 3, heartbeat n1, heartbeat n1, heal,
+            heartbeat n1, cut n1, elect n3, read n3""",
         violates=Invariant.STATE_MACHINE_SAFETY,
-        one_entry_per_message=True,
     ),
 ]
 
@@ -317,7 +315,7 @@ LEADER_COMPLETENESS = [
         source="Raft paper, section 5.4.1",
         mutants={
             tutorial: Mutant("and theirs >= ours", ""),
-            raft: Mutant("theirs >= max(self.log.position, self.catch_up_position)", "True"),
+            raft: Mutant("last >= self.log.last", "True"),
         },
         consequence="A server that lacks a committed write becomes leader, and the write is lost.",
         story="""n1 commits x=1 by replicating it to n2. n3 misses the write, and then starts an
@@ -337,10 +335,7 @@ LEADER_COMPLETENESS = [
         source="Raft paper, section 5.4.1",
         mutants={
             tutorial: Mutant("and theirs >= ours", "and theirs[1] >= ours[1]"),
-            raft: Mutant(
-                "theirs >= max(self.log.position, self.catch_up_position)",
-                "theirs[1] >= self.log.last_index",
-            ),
+            raft: Mutant("last >= self.log.last", "last.log_index >= self.log.last_index"),
         },
         consequence="A server with a long but stale log becomes leader, and a write is lost.",
         story="""Only n1 has y=1 and y=2, both from term 1. The others have committed x=1 in
@@ -360,7 +355,7 @@ LEADER_COMPLETENESS = [
         source="Raft paper, section 5.4.2",
         mutants={
             tutorial: Mutant(' and self.log[index]["term"] == self.term', ""),
-            raft: Mutant(" and self.log[index].term == self.term", ""),
+            raft: Mutant(" and log[index].term == raft.term", ""),
         },
         consequence="A leader acknowledges an old entry, which a later leader then overwrites.",
         story="""This is figure 8 of the paper, reduced to three servers. Only n1 has x=1 (term 1),
@@ -374,7 +369,7 @@ LEADER_COMPLETENESS = [
             cut n3, stop_delaying, heartbeat n1, delay append_entries, elect n1, release n1,
             stop_delaying, heal, cut n1, heartbeat n3, elect n3, read n3""",
         violates=Invariant.STATE_MACHINE_SAFETY,
-        one_entry_per_message=True,
+        short_messages=True,
     ),
 ]
 
@@ -385,7 +380,7 @@ PERSISTENCE = [
         quote="""Persistent state on all servers: [...] votedFor, candidateId that received vote in
             current term [...].""",
         source="Raft paper, figure 2",
-        mutants={raft: Mutant("saved.term, saved.voted_for", "saved.term, None")},
+        mutants={raft: Mutant("HardState(self.term, self.voted_for", "HardState(self.term, None")},
         consequence="A restarted server votes a second time, and two candidates win the same term.",
         story="""n1 and n3 cannot reach each other. n1 wins term 1 with n2's vote. n2 restarts, and
             n3 then asks for its vote in term 1. Without the rule, n2 has forgotten that it voted,
@@ -403,12 +398,11 @@ PERSISTENCE = [
         quote="""Persistent state on all servers: [...] currentTerm, latest term server has seen
             [...].""",
         source="Raft paper, figure 2",
-        mutants={raft: Mutant("saved.term, saved.voted_for", "0, saved.voted_for")},
+        mutants={raft: Mutant("HardState(self.term,", "HardState(0,")},
         consequence="Restarted servers reuse an old term, and elect a second leader for it.",
         story="""n1 is leader of term 1 and is cut off from the others, which then restart. Without
             the rule, they come back in term 0. Term 1 looks new to them, so they vote again and
-            elect n2, which appends a second term-1 no-op at index 2. (raft.py normally puts a
-            server without a term through its recovery protocol. These scenarios disable that.)""",
+            elect n2, which appends a second term-1 no-op at index 2.""",
         instead="n2 and n3 read term 1 back from disk.",
         rationale="n2 therefore wins term 2, and n1 steps down when it sees that term.",
         script="""cut n1, kill n2 n3, start n2 n3, elect n2, write n2, heal, cut n1 n2,
@@ -423,8 +417,7 @@ PERSISTENCE = [
         source="Raft paper, figure 2",
         mutants={
             raft: Mutant(
-                "self.storage.save(self.hard_state(), self.log)",
-                "self.node.after(TICK, lambda: self.storage.save(self.hard_state(), self.log))",
+                "floor()\n        self.save()", "floor()\n        self.node.after(TICK, self.save)"
             ),
         },
         consequence="A server acknowledges an entry and crashes before saving it, so it is lost.",
@@ -445,15 +438,14 @@ CLIENTS = [
         quote="""[...] a leader must check whether it has been deposed before processing a
             read-only request.""",
         source="Raft paper, section 8",
-        mutants={raft: Mutant("read.round <= confirmed_round and ", "")},
+        mutants={raft: Mutant(" and unconfirmed[0].round <= confirmed_round", "")},
         consequence="A leader that does not know it has been deposed serves stale reads.",
         story="""n1 is leader of term 1 and is cut off. The others elect n2 for term 2, and n2
             commits x=1. A client then asks n1 to read x. Without the rule, n1 replies from its
             stale state.""",
         instead="n1 holds the read until a majority confirms that it is still leader (ReadIndex).",
         rationale="""No confirmation arrives. Once the partition heals, n1 steps down and forwards
-            the read to n2. (With --lease-reads, a leader skips this check while it holds a lease;
-            see the rules on leases.)""",
+            the read to n2.""",
         script="cut n1, elect n2, write n2, read n1",
         violates=Invariant.LINEARIZABILITY,
     ),
@@ -465,7 +457,7 @@ CLIENTS = [
             at the start of its term.""",
         source="Raft paper, section 8",
         mutants={
-            raft: Mutant("max(self.commit_index, leadership.first_index)", "self.commit_index")
+            raft: Mutant("max(self.raft.commit_index, self.no_op_index)", "self.raft.commit_index")
         },
         consequence="A new leader with an outdated commit index serves stale reads.",
         story="""n1 commits x=1, but crashes before n2 learns of the commit. n2 becomes leader
@@ -483,7 +475,7 @@ CLIENTS = [
         quote="""If it receives a command whose serial number has already been executed, it
             responds immediately without re-executing the request.""",
         source="Raft paper, section 8",
-        mutants={raft: Mutant("self.add(request.digest, res, size, index)", "pass")},
+        mutants={raft: Mutant("self.sessions.remember(digest, res, index)", "pass")},
         consequence="A retried write is applied twice, and undoes a later write.",
         story="""A client that gets no reply cannot know whether its request or the reply was lost,
             so it retries. Here one client writes x=1, another writes x=2, and then the first one
@@ -504,8 +496,9 @@ CLIENTS = [
         mutants={
             raft: Mutant(
                 "self.forwarded.popleft()",
-                "self.raft.reply_to_client("
-                "self.forwarded.popleft()[1], RPCError(11, '').to_json())",
+                "if command := self.forwarded.popleft().command:\n"
+                "                for client, op, _ in json.loads(command)[1]:\n"
+                '                    self.server.reply(client, op, {"type": "error", "code": 11})',
             ),
         },
         consequence="A write is reported as failed, but takes effect anyway.",
@@ -527,7 +520,7 @@ SNAPSHOTS = [
         title="A snapshot includes the cached replies",
         quote="In snapshotting, the entire current system state is written to a snapshot [...].",
         source="Raft paper, section 7",
-        mutants={raft: Mutant("list(sessions.replies.items())", "[]")},
+        mutants={raft: Mutant("list(self.sessions.replies.items())", "[]")},
         consequence="A server restored from a snapshot applies a retried write a second time.",
         story="""A server normally fills its reply cache by applying entries. n2 is cut off while
             x=1 and x=2 are written, and catches up from a snapshot instead. n1 crashes, n2 becomes
@@ -547,24 +540,30 @@ SNAPSHOTS = [
             (due to retransmission or by mistake), then log entries covered by the snapshot are
             deleted but entries following the snapshot are still valid and must be retained.""",
         source="Raft paper, section 7",
-        mutants={raft: Mutant('if body["last_index"] > raft.commit_index:', "if True:")},
+        mutants={
+            raft: Mutant(
+                "self.commit_index:\n            return True",
+                "self.commit_index:\n            return index >= self.log.base",
+            )
+        },
         consequence="A server rolls back to an old snapshot, and loses a write it acknowledged.",
-        story="""n1 sends n3 a snapshot with x=1. The message is delayed, so n1 resends it, and n3
-            installs the second copy. n1 and n3 then commit x=2, and n3 compacts that entry into a
-            snapshot of its own. Now the first copy arrives. Without the rule, n3 installs it and
-            loses x=2. After n1 crashes, n3 votes for n2, which lacks x=2 as well.""",
+        story="""n1 sends n3 a snapshot with x=1, which n3 installs. The network also delays a copy
+            of it. n1 and n3 then commit x=2, and n3 compacts its log into a snapshot of its own.
+            Now the copy arrives. Without the rule, n3 takes it for new, because its last entry is
+            no longer in n3's log. n3 installs it, and loses the entry x=2, although its state
+            machine still has the value. After n1 crashes, n3 votes for n2, which lacks x=2.""",
         instead="n3 ignores the snapshot, because its commit index is already past it.",
         rationale="""The paper has a follower retain the entries that follow an old snapshot. n3
             holds x=2 only in its own, newer snapshot, so it must retain that.""",
-        script="""cut n3, write n1, compact n1, heal, delay install_snapshot, wait 0.2,
-            stop_delaying, wait 0.2, cut n1 n2, write n1, wait 0.2, compact n3, release, kill n1,
-            wait_for_leader, read n2""",
+        script="""cut n3, write n1, compact n1, heal, duplicate install_snapshot, wait 0.3,
+            cut n1 n2, write n1, heartbeat n1, compact n3, release, wait 0.05, kill n1,
+            stop_delaying, wait_for_leader, wait 0.3, read n2""",
         violates=Invariant.STATE_MACHINE_SAFETY,
         bad_read=REVERTED_WRITE,
     ),
 ]
 
-PRE_VOTE_AND_LEASES = [
+PRE_VOTE = [
     SafetyRule(
         slug="pre-vote",
         title="A pre-vote does not count as a vote",
@@ -572,119 +571,26 @@ PRE_VOTE_AND_LEASES = [
             from a majority of the cluster that they would be willing to grant the candidate their
             votes [...].""",
         source="Ongaro's thesis, section 9.6",
-        mutants={raft: Mutant('counts = self.role == "pre-candidate"', "counts = True")},
-        consequence="A candidate wins with a pre-vote, while another wins with real votes.",
+        mutants={
+            raft: Mutant(
+                "self.raft.become_candidate()",
+                "self.raft.become_candidate()\n                self.raft.become_leader()",
+            )
+        },
+        consequence="Two servers get pre-votes from a majority, and both lead the same term.",
         story="""Before starting a new term, a server asks whether its peers would vote for it.
-            These pre-votes are not binding, and the other pages omit them. n2's pre-vote gives n1
-            a majority, so n1 requests real votes. Then n3's pre-vote arrives. Without the rule, n1
-            counts it as a real vote and becomes leader of term 1. But n2 and n3 have not voted
-            yet, and go on to elect n2 for the same term.""",
-        instead="n1 ignores n3's pre-vote, and remains a candidate.",
-        rationale="n2 becomes the only leader of term 1.",
+            These pre-votes are not binding, and the other pages omit them. n1 gets pre-votes for
+            term 1. Without the rule, it takes them for real votes, and becomes leader at once. Its
+            messages are delayed, so n3 is still in term 0, and grants n2 a pre-vote as well. n2
+            becomes leader of term 1 in the same way.""",
+        instead="n1 only becomes a candidate, and requests real votes.",
+        rationale="""Its request is delayed, so n2 gets n3's one real vote, and becomes the only
+            leader of term 1.""",
         script="""delay request_vote append_entries, campaign n1, stop_delaying, cut n1, elect n2,
             write n2, heal, cut n1 n2, heartbeat n1, read n1""",
         violates=Invariant.ELECTION_SAFETY,
         elected=False,
         pre_votes=True,
-    ),
-    SafetyRule(
-        slug="leader-stickiness",
-        title="A follower does not vote while its leader is active",
-        quote="""If a server receives a RequestVote RPC within the minimum election timeout of
-            hearing from a current leader, it does not update its term or grant its vote.""",
-        source="Raft paper, section 6",
-        mutants={raft: Mutant("max(self.sticky_until, self.lease_end())", "self.lease_end()")},
-        consequence="A new leader accepts writes while the old one still serves reads on a lease.",
-        story="""n1 is leader, and n2 has just acknowledged its heartbeat, which extends n1's
-            lease. n3, which cannot reach n1, now asks n2 for its vote. (The script makes n3
-            campaign at once, without a pre-vote.) Without the rule, n2 votes for n3.""",
-        instead="n2 refuses until an election timeout has passed since it last heard from n1.",
-        rationale="""n3 keeps asking, and gets the vote only after n1's lease has expired. The
-            paper introduces this rule to stop disruptive servers; with leases, safety depends on
-            it.""",
-        script="cut n1 n3, wait 0.4, cut n1, campaign n3, wait_for_leader, write n3, read n1",
-        violates=Invariant.LINEARIZABILITY,
-        lease_reads=True,
-    ),
-    SafetyRule(
-        slug="lease-duration",
-        title="A lease is shorter than the election timeout",
-        quote="""[...] extend its lease to [the time at which it sent its heartbeats] + election
-            timeout / clock drift bound, since the followers shouldn't time out before then.""",
-        source="Ongaro's thesis, section 6.4.1",
-        mutants={raft: Mutant("LEASE_FRACTION = 0.9", "LEASE_FRACTION = 2")},
-        consequence="A lease outlasts the next election, and the old leader serves stale reads.",
-        story="""n1 is leader and is cut off. Leader stickiness holds the others back for one
-            election timeout, after which they elect n2. Without the rule, n1's lease lasts for two
-            election timeouts, so n1 still serves reads.""",
-        instead="n1 holds the read, because its lease expired after 0.9 election timeouts.",
-        rationale="""The lease ends before leader stickiness does, even if the clocks drift a
-            little. Once the partition heals, n1 forwards the read to the new leader.""",
-        script="cut n1, wait_for_leader, write n2, read n1",
-        violates=Invariant.LINEARIZABILITY,
-        lease_reads=True,
-    ),
-    SafetyRule(
-        slug="lease-start",
-        title="A lease starts when the heartbeat is sent",
-        quote="""[...] extend its lease to [the time at which it sent its heartbeats] + election
-            timeout / clock drift bound, since the followers shouldn't time out before then.""",
-        source="Ongaro's thesis, section 6.4.1",
-        mutants={raft: Mutant("echo.round, echo.sent_at", "echo.round, self.node.now()")},
-        consequence="A delayed reply renews a deposed leader's lease, and it serves stale reads.",
-        story="""n1 sends n2 a heartbeat, but n2's reply is delayed. Once its leader stickiness has
-            expired, n2 votes for n3, which becomes leader and commits x=1. A client asks n1 to
-            read x, and then the delayed reply reaches n1. Without the rule, n1 starts a new lease
-            from that moment.""",
-        instead="n1 keeps holding the read: counted from the heartbeat, the lease has expired.",
-        rationale="""n2's leader stickiness began after the heartbeat was sent, so it outlasts any
-            lease counted from then. n1 eventually forwards the read to n3.""",
-        script="""cut n1 n3, delay append_entries_res, heartbeat n1, stop_delaying, cut n1,
-            wait_for_leader, write n3, read n1, heal, release""",
-        violates=Invariant.LINEARIZABILITY,
-        lease_reads=True,
-    ),
-    SafetyRule(
-        slug="campaign-after-timeout",
-        title="A follower waits a full election timeout before campaigning",
-        quote="""[...] the leader would assume that no other server will become leader for about an
-            election timeout, and it could extend its lease accordingly.""",
-        source="Ongaro's thesis, section 6.4.1",
-        mutants={raft: Mutant("uniform(1, 2)", "uniform(0.1, 1)")},
-        consequence="A follower takes over while the old leader still serves reads on a lease.",
-        story="""A candidate votes for itself, so leader stickiness must delay its campaign too.
-            n1's lease depends on n2's last reply. Without the rule, n2 campaigns less than an
-            election timeout later. n3 lost contact with n1 earlier and is free to vote, so n2 wins
-            before the lease expires.""",
-        instead="n2 waits at least one election timeout before it campaigns.",
-        rationale="By then n1's lease has expired.",
-        script="cut n1 n3, wait 0.25, cut n1, wait_for_leader, write n2, read n1",
-        violates=Invariant.LINEARIZABILITY,
-        lease_reads=True,
-    ),
-    SafetyRule(
-        slug="stickiness-after-restart",
-        title="Leader stickiness survives a restart",
-        quote="""[...] the leader would assume that no other server will become leader for about an
-            election timeout, and it could extend its lease accordingly.""",
-        source="Ongaro's thesis, section 6.4.1",
-        mutants={
-            raft: Mutant(
-                "self.node.now() + self.election_timeout if self.term else -math.inf", "-math.inf"
-            ),
-        },
-        consequence="A restarted server votes while the old leader still serves reads on a lease.",
-        story="""n2 acknowledges a heartbeat, which extends n1's lease. It then restarts, and no
-            longer knows when it last heard from a leader. n3 asks for its vote. (The script makes
-            n3 campaign at once, without a pre-vote.) Without the rule, n2 votes for n3
-            immediately.""",
-        instead="n2 refuses to vote for one election timeout after it restarts.",
-        rationale="""It may have heard from a leader just before the crash. n3 keeps asking, and
-            gets the vote only after n1's lease has expired.""",
-        script="""cut n1 n3, wait 0.4, kill n2, start n2, cut n1, campaign n3, wait_for_leader,
-            write n3, read n1""",
-        violates=Invariant.LINEARIZABILITY,
-        lease_reads=True,
     ),
 ]
 
@@ -695,6 +601,6 @@ GROUPS = {
     "Persistence": PERSISTENCE,
     "Clients": CLIENTS,
     "Snapshots": SNAPSHOTS,
-    "Pre-Vote and leases": PRE_VOTE_AND_LEASES,
+    "Pre-Vote": PRE_VOTE,
 }
 RULES = [rule for group in GROUPS.values() for rule in group]

@@ -12,7 +12,6 @@ raft.py, and adds commands for crashes, snapshots and the passage of time.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -25,7 +24,7 @@ from unittest.mock import patch
 import raft
 import tutorial
 from node import Body, Message
-from tools.cluster import BaseCluster, write
+from tools.cluster import CLUSTER_ID, BaseCluster, close_files, role_of, write
 from tools.why.narration import (
     SNAPSHOT,
     EntryView,
@@ -36,6 +35,7 @@ from tools.why.narration import (
     describe_turn,
     name_entries,
     name_message,
+    operation_of,
 )
 from tools.world import InProcessNode, World
 from workbench.checkers.linearizable import analyse
@@ -62,9 +62,6 @@ class Scenario(BaseCluster[Any]):
     No timers fire, so servers act only on commands and messages.
     """
 
-    lease_reads = False  # if set, steps also record the time
-    pre_votes = False  # if set, campaigns begin with a pre-vote, and steps show it
-
     def __init__(self, module: ModuleType = tutorial, size: int = 3, elected: bool = True) -> None:
         super().__init__([f"n{number}" for number in range(1, 1 + size)])
         self.module = module
@@ -72,7 +69,7 @@ class Scenario(BaseCluster[Any]):
 
         self.delayed_types: Sequence[str] = ()
         self.delayed: list[Message] = []
-        self.last_append: Body = {}  # the AppendEntries that was delivered last
+        self.incoming: Body = {}  # the peer's message that a server is handling
         self.replicated: dict[str, Any] = {}  # each leader's state when it last sent entries
         self.logs_at_crash: dict[str, Sequence[EntryView]] = {}
         self.false_acks: set[object] = set()  # mismatches already reported by _record_false_ack
@@ -95,6 +92,11 @@ class Scenario(BaseCluster[Any]):
 
     def make_server(self, node_id: str, node: InProcessNode) -> Any:
         return self.module.Raft(node)
+
+    @property
+    def rafts(self) -> dict[str, Any]:
+        """The `Raft` object of each running server."""
+        return self.servers
 
     def play(self, script: str) -> None:
         """Runs comma-separated commands. Each is a method name followed by its arguments."""
@@ -168,7 +170,7 @@ class Scenario(BaseCluster[Any]):
             self._record_message(Kind.RELEASE, "finally arrived", copies[0])
             for message in copies:
                 self.mail.appendleft(message)
-                super().step()
+                self.step()
         self.deliver()
 
     def campaign(self, node_id: str) -> None:
@@ -188,7 +190,7 @@ class Scenario(BaseCluster[Any]):
         reachable = [id for id in self.rafts if not self.is_cut(node_id, id)]
         for id in self.rafts:
             linked = [other for other in reachable if other != id and not self.is_cut(id, other)]
-            has_followers = any(self.rafts[other].leader == id for other in linked)
+            has_followers = any(self._view(other).leader == id for other in linked)
             if self._view(id).role == "leader" and id != node_id and has_followers:
                 self._record(Kind.FAULT, "stalled for longer than an election timeout", id)
         latest = max(self.rafts[id].term for id in reachable)
@@ -267,8 +269,7 @@ class Scenario(BaseCluster[Any]):
                 self.deliver()
 
     def step(self) -> None:
-        if "entries" in self.mail[0]["body"]:
-            self.last_append = self.mail[0]["body"]
+        self.incoming = self.mail[0]["body"]
         super().step()
 
     def sent(self, node: InProcessNode, message: Message) -> None:
@@ -277,10 +278,9 @@ class Scenario(BaseCluster[Any]):
         if self._should_delay(message):
             self.delayed.append(self.mail.pop())
             self._record_message(Kind.DELAY, "was delayed", message)
-        is_hidden = body.get("pre_vote") and not self.pre_votes
         if dest in self.pending:
             self._complete(src, dest, body)
-        elif body.get("vote_granted", body.get("granted")) is False and not is_hidden:
+        elif body.get("vote_granted") is False:
             reason = self._why_vote_denied(src, dest)
             self._record(Kind.OTHER, f"refused to vote for {dest}: {reason}", src)
         elif body.get("success") is False:
@@ -308,9 +308,8 @@ class Scenario(BaseCluster[Any]):
             if {*subjects} <= {*self.ids}:
                 subjects = tuple(dict.fromkeys([*self.steps.pop().subjects, *subjects]))
         servers = {id: self._view(id) if id in self.rafts else None for id in self.ids}
-        time = self.time if self.lease_reads else None
         delayed = [*dict.fromkeys(map(name_message, self.delayed))]
-        self.steps.append(ScenarioStep(kind, subjects, action, time, servers, delayed, violation))
+        self.steps.append(ScenarioStep(kind, subjects, action, servers, delayed, violation))
 
     def _record_message(self, kind: Kind, action: str, message: Message) -> None:
         """Adds a step about a delayed message, unless a copy of the message already has one."""
@@ -320,7 +319,7 @@ class Scenario(BaseCluster[Any]):
 
     def _record_false_ack(self, follower: str, leader: str) -> None:
         """Adds a step if a follower acknowledged a log prefix that differs from the leader's."""
-        end = self.last_append["prev_log_index"] + len(self.last_append["entries"])
+        end = self.incoming["prev_log_index"] + len(self.incoming["entries"])
         pairs = zip(self._view(follower).log[:end], self._view(leader).log, strict=False)
         conflicts = tuple(pair for pair in pairs if pair[0] != pair[1] and SNAPSHOT not in pair)
         if not conflicts or (leader, conflicts) in self.false_acks:
@@ -335,8 +334,6 @@ class Scenario(BaseCluster[Any]):
 
     def _why_vote_denied(self, voter_id: str, candidate_id: str) -> str:
         voter, candidate = self.rafts[voter_id], self.rafts[candidate_id]
-        if self.time < getattr(voter, "sticky_until", self.time):
-            return "leader stickiness is still in effect"
         if candidate.term < voter.term:
             return f"term {candidate.term} is stale"
         if voter.voted_for:
@@ -346,15 +343,27 @@ class Scenario(BaseCluster[Any]):
     def _why_append_rejected(self, follower: str, leader: str) -> str:
         if (term := self.rafts[leader].term) < self.rafts[follower].term:
             return f"term {term} is stale"
-        index, log = self.last_append["prev_log_index"], self._view(follower).log
+        index, log = self.incoming["prev_log_index"], self._view(follower).log
         if index > len(log):
             return f"{follower} has no entry at index {index}"
-        terms = f"{log[index - 1].term}, not {self.last_append['prev_log_term']}"
+        terms = f"{log[index - 1].term}, not {self.incoming['prev_log_term']}"
         return f"{follower}'s entry at index {index} has term {terms}"
 
     def _view(self, node_id: str) -> ServerView:
-        unreachable = [id for id in self.ids if self.is_cut(id, node_id)]
-        return ServerView.of(self.rafts[node_id], unreachable)
+        server = self.rafts[node_id]
+        return ServerView(
+            role=server.state,
+            term=server.term,
+            vote=server.voted_for,
+            leader=server.leader,
+            log=tuple(map(EntryView.of, server.log[1:])),
+            commit_index=server.commit_index,
+            x=server.state_machine.map.get(1),
+            unreachable=self._unreachable(node_id),
+        )
+
+    def _unreachable(self, node_id: str) -> tuple[str, ...]:
+        return tuple(id for id in self.ids if self.is_cut(id, node_id))
 
     # Client operations
 
@@ -440,7 +449,8 @@ class Scenario(BaseCluster[Any]):
 class RaftScenario(Scenario):
     """A scenario for raft.py or a mutant of it, with each server's files in `folder`.
 
-    Recovery is disabled, since these servers never lose their disks.
+    These servers never lose their disks, so they start without `Startup` and `Recovery`.
+    If `pre_votes` is set, `campaign` begins with a pre-vote, and the steps show pre-votes.
     """
 
     def __init__(
@@ -450,23 +460,38 @@ class RaftScenario(Scenario):
         size: int = 3,
         elected: bool = True,
         pre_votes: bool = False,
-        lease_reads: bool = False,
     ) -> None:
-        self.folder, self.pre_votes, self.lease_reads = folder, pre_votes, lease_reads
+        self.folder, self.pre_votes = folder, pre_votes
+        self.duplicated_types: Sequence[str] = ()
         self.first_request: Body = {}  # the request of client c1, which `retry` resends
         super().__init__(module, size, elected)
 
     def make_server(self, node_id: str, node: InProcessNode) -> Any:
         node.random = fixed_random(self.ids.index(node_id) / len(self.ids))
-        server = self.module.Raft(node, self.module.Storage(str(self.folder)), self.lease_reads)
-        node.on_init(lambda: setattr(server, "recovery", None))
+        node.fail_stop = True
+        server = self.module.ReplicatedServer(node)
+        storage = self.module.FileStorage(self.folder, node_id, self.ids)
+        state = storage.load() or (self.module.HardState(0, None, CLUSTER_ID), self.module.Log())
+        node.on_init(partial(server.start, storage, *state))
         return server
+
+    def close(self, node_id: str) -> None:
+        if node_id in self.servers:
+            close_files(self.rafts[node_id].storage)
+
+    @property
+    def rafts(self) -> dict[str, Any]:
+        return {id: server.raft for id, server in self.servers.items()}
 
     # Commands
 
-    def start(self, *node_ids: str) -> None:
-        with patch.object(self.module.Recovery, "advance"):
-            super().start(*node_ids)
+    def duplicate(self, *types: str) -> None:
+        """Delivers future messages of these types twice: at once, and again on `release`."""
+        self.duplicated_types = types
+
+    def stop_delaying(self) -> None:
+        super().stop_delaying()
+        self.duplicated_types = ()
 
     def retry(self, node_id: str) -> None:
         """Has the first client resend its write, as if the reply had been lost."""
@@ -478,8 +503,6 @@ class RaftScenario(Scenario):
     def wait(self, seconds: float | str = 1) -> None:
         """Advances the clock, running timers and delivering all messages that are not delayed."""
         self.advance(float(seconds))
-        if self.lease_reads:
-            self._record(Kind.WAIT, "passed, with heartbeats on all working links", "Time")
 
     def wait_for_leader(self) -> None:
         """Advances the clock until the scenario's second leader has been elected."""
@@ -488,43 +511,28 @@ class RaftScenario(Scenario):
     def compact(self, node_id: str) -> None:
         """Makes a server replace all of its applied entries with a snapshot."""
         server = self.rafts[node_id]
-        server.storage.snapshot_size = 0
-        with patch.multiple(self.module, LOG_KEPT=0, MAX_LOG_KEPT=0):
-            self.nodes[node_id].take_turn(server.snapshots.save_chunk, server.storage)
-            self.nodes[node_id].take_turn(server.snapshots.compact_log)
+        with patch.object(server.snapshotter, "discardable_index", lambda: server.last_applied):
+            self.nodes[node_id].take_turn(list, server.snapshotter.take())
 
     def campaign(self, node_id: str) -> None:
-        """Makes a server start an election.
-
-        Unless the scenario is about leases, the clock first advances until every server's leader
-        stickiness has expired, so that the servers are free to vote.
-        """
-        if not self.lease_reads:
-            self.time = max(self.time + 0.1, *(each.sticky_until for each in self.rafts.values()))
         server = self.rafts[node_id]
-        server.leader = server.leadership = None
         action = server.become_pre_candidate if self.pre_votes else server.become_candidate
         self.nodes[node_id].take_turn(action)
         self.deliver()
 
     def elect(self, node_id: str) -> None:
-        for server in self.rafts.values():
+        for server in self.servers.values():
             # Otherwise the servers would forward their earlier requests again to the new leader.
             server.forwarder.forwarded.clear()
         super().elect(node_id)
 
     def heartbeat(self, node_id: str) -> None:
-        self.time += self.rafts[node_id].election_timeout / 2
+        self.time += raft.MIN_TIMEOUT / 2
         self.nodes[node_id].take_turn(lambda: None)
         self.deliver()
 
     def _settle(self) -> None:
         """Waits while the servers forward the pending requests to the leader."""
-        # Drop the requests that already have a reply. Forwarding them again would add log entries
-        # that would confuse the reader of the page.
-        for server in self.rafts.values():
-            forwarded = server.forwarder.forwarded
-            server.forwarder.forwarded = deque(r for r in forwarded if r[1].client in self.pending)
         self.wait()
 
     # The network
@@ -533,7 +541,7 @@ class RaftScenario(Scenario):
         if body["type"] == "write" and (self.delayed_types or self.delayed):
             # A leader waits briefly before sending more entries to a follower that has not replied.
             # Advance the clock past that delay, so that this write is sent at once.
-            self.time += raft.BATCH_FRACTION * raft.MIN_TIMEOUT
+            self.time += 2 * raft.MIN_TIMEOUT / raft.UPDATES_PER_TIMEOUT
         msg_id = super().request(node_id, body, client)
         if client == "c1":
             self.first_request = {**body, "msg_id": msg_id}
@@ -543,30 +551,35 @@ class RaftScenario(Scenario):
         # Bypass Scenario.deliver: unlike tutorial.py, raft.py sends new entries without a timer.
         World.deliver(self)
 
-    def step(self) -> None:
-        message = self.mail[0]
-        if self.pre_votes and message["body"].get("pre_vote") and message["body"].get("granted"):
-            self._record(Kind.OTHER, f"granted {message['dest']} a pre-vote", message["src"])
-        super().step()
-
     def sent(self, node: InProcessNode, message: Message) -> None:
         src, dest, body = message["src"], message["dest"], message["body"]
-        if body["type"] == "install_snapshot":
-            if name_message(message) in map(name_message, self.delayed):
-                self._record(Kind.OTHER, "resent its snapshot", src)
+        if body["type"] in self.duplicated_types:
+            self.delayed.append(message)
+            self._record_message(Kind.DELAY, "was duplicated, and the copy was delayed", message)
         elif body["type"] == "forward":
-            for client, op, *_ in body["requests"]:
-                if op["type"] == "write":
-                    again = "" if client in self.pending else " again"
-                    self._record(Kind.OTHER, f"forwarded x={op['value']} to {dest}{again}", src)
+            for op in map(operation_of, body["commands"]):
+                self._record(Kind.OTHER, f"forwarded x={op['value']} to {dest}", src)
+        elif "vote_granted" in body and self.incoming["pre_vote"]:
+            if self.pre_votes:
+                verb = "granted" if body["vote_granted"] else "denied"
+                self._record(Kind.OTHER, f"{verb} {dest} a pre-vote", src)
+            World.sent(self, node, message)  # Scenario.sent would take it for a real vote
+            return
         super().sent(node, message)
 
     def _view(self, node_id: str) -> ServerView:
-        view, server = super()._view(node_id), self.rafts[node_id]
-        if self.lease_reads:
-            view = view._replace(deadlines=(server.lease_end(), server.sticky_until))
-        is_hidden = view.role == "pre-candidate" and not self.pre_votes
-        return view._replace(role="follower") if is_hidden else view
+        server = self.rafts[node_id]
+        role, log = role_of(server), server.log
+        return ServerView(
+            role="follower" if role == "pre-candidate" and not self.pre_votes else role,
+            term=server.term,
+            vote=server.voted_for,
+            leader=server.role.leader,
+            log=(*[SNAPSHOT] * log.base, *map(EntryView.of, log.after(log.base))),
+            commit_index=server.commit_index,
+            x=self.servers[node_id].state_machine.map.get(1),
+            unreachable=self._unreachable(node_id),
+        )
 
 
 def fixed_random(fraction: float) -> Any:
@@ -574,4 +587,4 @@ def fixed_random(fraction: float) -> Any:
 
     Giving each server a different fraction fixes the order in which they time out.
     """
-    return SimpleNamespace(uniform=lambda a, b: a + (b - a) * fraction, getrandbits=lambda bits: 7)
+    return SimpleNamespace(uniform=lambda a, b: a + (b - a) * fraction)

@@ -407,7 +407,7 @@ FLAGS = {  # grouped by their section in --help
         Flag(
             "--max-clock-rate",
             "maximum factor by which --nemesis clock speeds up or slows down a clock (default: "
-            "%(default)s, which is within the drift that raft.py's read leases tolerate)",
+            "%(default)s)",
             is_extension=True,
             type=partial(non_negative, least=1, most=100),
             metavar="FACTOR",

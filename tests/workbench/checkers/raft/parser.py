@@ -132,9 +132,6 @@ def _normalize(envelope: Envelope) -> Message:
             message.fields[standard] = message.fields.get(standard) or value
         else:
             message.extras[name] = value
-    # "echo" identifies raft.py, whose extra fields do not affect the invariants.
-    if "echo" in map(_squash, message.extras):
-        message.extras.clear()
     message.fields["type"] = " ".join(filter(None, map(_squash, type_names)))
     return message
 
