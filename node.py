@@ -247,6 +247,10 @@ class Node:
         """Asks for another turn soon after this one, in which a drained handler can continue."""
         self._is_turn_requested = True
 
+    def in_background(self, action: Action) -> None:
+        """Calls action() on a thread of its own, outside the turns, so that it may wait."""
+        self._start_thread(lambda: self._call_logging_errors(action))
+
     def delay_init_ok(self, until: Callable[[], object], at_most: float) -> None:
         """Holds init_ok back until a turn ends with until() true, or for `at_most` seconds.
 

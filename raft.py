@@ -1638,10 +1638,11 @@ class FileStorage(Storage):
     operation fails, the node exits, because nobody knows then what is on the disk.
     """
 
-    def __init__(self, folder: Path, node_id: str, node_ids: list[str]) -> None:
-        self.path = folder / f"{node_id}.raft"
-        self.new_path = folder / f"{node_id}.raft.new"
-        self.header = {"format": FILE_FORMAT, "node": node_id, "nodes": node_ids}
+    def __init__(self, node: Node, folder: Path) -> None:
+        self.node = node
+        self.path = folder / f"{node.node_id}.raft"
+        self.new_path = folder / f"{node.node_id}.raft.new"
+        self.header = {"format": FILE_FORMAT, "node": node.node_id, "nodes": node.node_ids}
         self.file: RecordFile | None = None  # None while the node has no intact file
         self.new_file: RecordFile | None = None  # while a snapshot is being added
         self.saved_state: HardState | None = None
@@ -1738,12 +1739,12 @@ class FileStorage(Storage):
         file = self.new_file or self.create_new_file()  # the initial snapshot has no chunks
         file.append({"snapshot": log.snapshot.last})
         file.append(self.changes(state, log, after=log.snapshot.last.log_index))
-        if self.file:
-            self.file.close()
-        elif self.exists():
+        if self.file is None and self.exists():
             self.set_damaged_file_aside()
         os.rename(self.new_path, self.path)
         sync_folder(self.path.parent)
+        if self.file:
+            self.node.in_background(self.file.close)  # frees its blocks, which can take long
         self.file, self.new_file = file, None
 
     def set_damaged_file_aside(self) -> None:
@@ -1917,7 +1918,7 @@ class Startup:
             self.node.log("state is in memory only; use --data-dir to keep it across restarts")
             self.recover()
             return
-        storage = self.storage = FileStorage(self.folder, self.node.node_id, self.node.node_ids)
+        storage = self.storage = FileStorage(self.node, self.folder)
         try:
             stored = storage.load()
         except DamageError as error:

@@ -309,6 +309,15 @@ def test_with_fail_stop_an_exception_exits_before_anything_is_saved_or_sent(sour
     assert not saves and not world.inbox
 
 
+def test_a_background_action_runs_outside_the_turn() -> None:
+    world, node = make_world()
+    threads: list[int] = []
+    node.take_turn(node.in_background, lambda: threads.append(threading.get_ident()))
+    assert not threads
+    world.advance(0)
+    assert threads and threads != [threading.get_ident()]
+
+
 def test_requests_for_another_turn_add_up_to_one() -> None:
     world, node = make_world()
     node.on("work", lambda msg: node.request_turn())

@@ -292,13 +292,15 @@ def test_damage_is_detected_anywhere_in_the_file(
 ) -> None:
     monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", 200)
     monkeypatch.setattr("os.fsync", lambda file: None)
-    filled(1, tmp_path).kill("n0")
+    cluster = filled(1, tmp_path)
+    node = cluster.nodes["n0"]
+    cluster.kill("n0")
     path = tmp_path / "n0.raft"
     intact = path.read_bytes()
     assert b'"chunk"' in intact and b"write\\" in intact
     for data in damaged_versions(intact):
         path.write_bytes(data)
-        storage = raft.FileStorage(tmp_path, "n0", ["n0"])
+        storage = raft.FileStorage(node, tmp_path)
         with pytest.raises(raft.DamageError):
             storage.load()
         close_files(storage)

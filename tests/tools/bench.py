@@ -24,12 +24,15 @@ from itertools import count
 from pathlib import Path
 from random import Random
 from statistics import median, quantiles
+from threading import Thread
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import raft
 from raft import Map
 from support import ROOT
 from tools.cluster import RaftCluster, write
+from tools.world import InProcessNode
 
 WARM_UP = 0.3  # seconds from the first served operation to the start of the measurement
 CLIENT_TIMEOUT = 2.0  # seconds
@@ -202,9 +205,11 @@ def measure_snapshots(keys: int, folder: Path) -> None:
             server.state_machine = Map({f"key-{n}": f"value-{n}" for n in range(keys)})
     gc.collect()
 
-    def timed(turn: Callable[..., None], *args: Any) -> None:
+    def timed(node: InProcessNode, *args: Any) -> None:
         start = time.perf_counter()
-        turn(*args)
+        # The clock runs during the turn too, or else no time slice would end.
+        with patch.object(node, "now", lambda: cluster.time + time.perf_counter() - start):
+            InProcessNode._turn(node, *args)
         durations.append(time.perf_counter() - start)
         cluster.time += durations[-1]
 
@@ -212,7 +217,8 @@ def measure_snapshots(keys: int, folder: Path) -> None:
         start, term = cluster.time, leader.term
         durations.clear()
         for node in cluster.nodes.values():
-            vars(node)["_turn"] = partial(timed, partial(type(node)._turn, node))
+            vars(node)["_turn"] = partial(timed, node)
+            vars(node)["in_background"] = lambda action: Thread(target=action).start()
         while not condition():
             cluster.request("n0", write(1))
             cluster.advance(0.01, delivering=False)

@@ -470,9 +470,13 @@ class RaftScenario(Scenario):
         node.random = fixed_random(self.ids.index(node_id) / len(self.ids))
         node.fail_stop = True
         server = self.module.ReplicatedServer(node)
-        storage = self.module.FileStorage(self.folder, node_id, self.ids)
-        state = storage.load() or (self.module.HardState(0, None, CLUSTER_ID), self.module.Log())
-        node.on_init(partial(server.start, storage, *state))
+        first_state = self.module.HardState(0, None, CLUSTER_ID), self.module.Log()
+
+        def start() -> None:
+            storage = self.module.FileStorage(node, self.folder)
+            server.start(storage, *(storage.load() or first_state))
+
+        node.on_init(start)
         return server
 
     def close(self, node_id: str) -> None:
