@@ -1781,12 +1781,12 @@ MAX_INIT_DELAY = 5.0  # Maelstrom waits 10 s for init_ok
 
 
 class Status(NamedTuple):
-    """A node's reply to a probe. The last three fields are set only if the node runs Raft."""
+    """A node's reply to a probe."""
 
     process_id: int  # random, so that a restart shows
     is_damaged: bool  # whether it found its file damaged, and has not recovered yet
-    cluster_id: int | None = None
-    term: int = 0
+    term: int  # the highest that it knows of, even if it is recovering itself
+    cluster_id: int | None = None  # None until it runs Raft
     position: Position | None = None  # where its log ends; None until it has caught up
 
 
@@ -1810,7 +1810,7 @@ class Recovery:
        After the first round, no leader counts the node's old acknowledgements any more, so the
        second round finds every entry that they helped to commit. If a peer restarts in between, the
        same problem can arise from that peer's old acknowledgements, so the node starts over.
-    4. If nobody has a term or a damaged file, the cluster is new (`first_state`).
+    4. If nobody knows of a term or has a damaged file, the cluster is new (`first_state`).
     5. Otherwise, it assumes the worst about what it has forgotten (`recovered_state`).
     6. If neither is possible yet, it goes on probing.
     """
@@ -1894,7 +1894,7 @@ class Recovery:
             self.has_warned = True
             self.node.log(
                 f"cannot recover yet: {problem}, so acknowledged writes could be lost. If this "
-                "persists, restore their files, or start all nodes with an empty --data-dir"
+                "persists, restore their files, or stop all nodes and give them an empty --data-dir"
             )
 
 
@@ -1961,15 +1961,16 @@ class Startup:
 
     def on_probe(self, msg: Message) -> None:
         require_peer(self.node, msg)
-        status = Status(self.process_id, self.is_damaged)
         if raft := self.server.raft:
             if isinstance(raft.role, Leader):
                 raft.role.forget(msg["src"])
             position = raft.log.last if raft.has_caught_up() else None
-            status = status._replace(cluster_id=raft.cluster_id, term=raft.term, position=position)
-        self.node.reply(msg, {"type": "probe_res", **status._asdict()})
-        if self.recovery:
+            status = Status(self.process_id, self.is_damaged, raft.term, raft.cluster_id, position)
+        else:
+            assert self.recovery
             self.recovery.start()
+            status = Status(self.process_id, self.is_damaged, self.recovery.highest_term)
+        self.node.reply(msg, {"type": "probe_res", **status._asdict()})
 
 
 # ==================================================================================================
@@ -2239,7 +2240,7 @@ def main() -> None:
     - The first start needs every node. If the first node loses its state in the middle of it,
       another may be left with the wrong cluster id.
     - A node counts as having lost its state until it has joined the cluster, or has caught up.
-    - If every node that has seen a term loses its state, the cluster starts empty.
+    - If at some moment no node knows of a term any more, the cluster starts empty.
     - Checksums detect accidents, not forgery. A file that was replaced by an older copy looks
       intact. So do the files of one other cluster, if half of the nodes or more have them.
     - Damage to a node's very last record, together with a power loss, looks like a torn write.

@@ -260,6 +260,19 @@ def test_4_a_cluster_is_not_new_if_a_peer_has_a_damaged_file_or_a_term(sign: Bod
     assert not node.server.raft and node.log_of("n0").count("cannot recover yet") == 1
 
 
+def test_4_a_cluster_is_not_new_while_a_node_without_state_knows_of_a_term() -> None:
+    """All nodes lose their state, but n2 has heard from the others in between."""
+    cluster = RaftCluster()
+    cluster.ask("n0", write(7))
+    cluster.cut("n2", "n1")
+    cluster.wipe("n2")
+    cluster.advance(2)
+    cluster.wipe("n0", "n1")
+    cluster.heal()
+    cluster.advance(5)
+    assert cluster.ask("n0", READ)["code"] == 11
+
+
 def test_4_a_cluster_is_not_new_if_the_nodes_own_file_is_damaged(tmp_path: Path) -> None:
     (tmp_path / "n0.raft").write_text("damaged")
     node = blank(folder=tmp_path, node_id="n0")
