@@ -1578,6 +1578,7 @@ class RecordFile:
     def __init__(self, file: BinaryIO) -> None:
         self.file = file
         self.length, self.crc = len(self.length_line(0)), 0  # after the last record
+        self.stated_length = self.length  # what the first line said when the file was read
 
     @staticmethod
     def length_line(length: int) -> bytes:
@@ -1590,6 +1591,7 @@ class RecordFile:
         digits = line[9:25]
         if not (digits.isdigit() and line == self.length_line(int(digits))):
             raise DamageError("its first line has a wrong checksum")
+        self.stated_length = int(digits)
         for line in self.file:
             text = line[9:-1]
             crc = crc32(text, self.crc)
@@ -1597,13 +1599,19 @@ class RecordFile:
                 break
             self.length, self.crc = self.length + len(line), crc
             yield json.loads(text)
-        if self.length < int(digits):
-            raise DamageError(f"only {self.length:,} of its {int(digits):,} bytes are intact")
+        if self.length < self.stated_length:
+            raise DamageError(f"only {self.length:,} of {self.stated_length:,} bytes are intact")
 
-    def drop_torn_record(self) -> None:
-        """Prepares for appending, after `read`."""
+    def settle_last_record(self) -> None:
+        """After `read`, drops a torn record, or makes a complete one beyond the length durable.
+
+        The last process may have been killed before its sync. Or the sync failed, and then Linux
+        keeps the record readable, but saves it only if it is written again.
+        """
         os.ftruncate(self.file.fileno(), self.length)
-        self.sync()  # a process that was killed may have written its last record without a sync
+        self.file.seek(self.stated_length)
+        self.write(self.file.read(self.length - self.stated_length), self.stated_length)
+        self.sync()
 
     def append(self, record: Body) -> None:
         text = encode(record).encode()
@@ -1656,7 +1664,7 @@ class FileStorage(Storage):
                 return None
             file = RecordFile(open(self.path, "r+b"))  # noqa: SIM115
             state, log = self.parse(file.read())
-            file.drop_torn_record()
+            file.settle_last_record()
             sync_folder(self.path.parent)  # the last process may have been killed after a rename
         self.file, self.saved_state, self.saved_snapshot = file, state, log.snapshot
         return state, log

@@ -10,8 +10,8 @@ of these changes independently of the others, so a later one may survive an earl
   a folder. Between two folders, it is a change to each.
 
 Syncing a file does not sync its name, and syncing a folder does not sync what is in it. An
-operation that fails has no effect. In particular, a later sync makes up for one that failed, which
-Linux does not guarantee.
+operation that fails has no effect, except for the sync of a file: as on Linux, its writes can still
+be read, but no later sync saves them.
 """
 
 from __future__ import annotations
@@ -102,7 +102,9 @@ class File:
         self.changes.append(change)
 
     def sync(self) -> None:
-        self.synced, self.changes = self.content, []
+        for change in self.changes:
+            self.synced = change.apply(self.synced)
+        self.changes = []
 
     def freeze(self) -> FrozenFile:
         return FrozenFile(self.synced, tuple(self.changes))
@@ -260,8 +262,14 @@ class Disk:
         self.file(descriptor).change(Truncate(size))
 
     def fsync(self, descriptor: int) -> None:
-        self.before("fsync")
-        self.descriptors[descriptor].sync()
+        item = self.descriptors[descriptor]
+        try:
+            self.before("fsync")
+        except OSError:
+            if isinstance(item, File):
+                item.changes = [change for change in item.changes if type(change) is Truncate]
+            raise
+        item.sync()
 
     def mkdir(self, path: PurePosixPath) -> None:
         self.before("mkdir")
