@@ -10,7 +10,7 @@ INSTALLED = .venv/installed
 RELEASE = https://github.com/jepsen-io/maelstrom/releases/download/v0.2.4/maelstrom.tar.bz2
 SHA256 = 301ec71d6b12af0d765edb413f5cf5aa1046b5609bd4e31376a0b549548e5799
 
-.PHONY: help run test check expected why soak bench maelstrom clean
+.PHONY: help run test check expected why model soak bench maelstrom real clean
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "make %-10s %s\n", $$1, $$2 }' Makefile
@@ -33,6 +33,9 @@ expected: $(INSTALLED)  ## update the expected output of the seeded runs and the
 why:  ## generate pages that show what breaks without each of Raft's safety rules
 	PYTHONPATH=.:tests:tests/nodes $(PYTHON) -m tools.why.pages
 
+model:  ## check a model of raft.py exhaustively (requires Spin): make model ARGS='--nodes 3'
+	PYTHONPATH=.:tests $(PYTHON) -m tools.model.check $(ARGS)
+
 soak:  ## run many simulations with random faults, on all cores: make soak SEEDS=10000
 	PYTHONHASHSEED=0 PYTHONPATH=.:tests $(PYTHON) -m tools.soak --seeds $(SEEDS) $(ARGS)
 
@@ -44,6 +47,9 @@ maelstrom:  ## install the real Maelstrom in .maelstrom/ (requires Java)
 	curl --fail --location --output .maelstrom/release $(RELEASE)
 	echo "$(SHA256)  .maelstrom/release" | sha256sum --check
 	tar --extract --bzip2 --file .maelstrom/release --directory .maelstrom
+
+real:  ## test raft.py on the real Maelstrom
+	PYTHONPATH=.:tests $(PYTHON) -m tools.real
 
 clean:  ## remove .venv and caches; keep store/ and .maelstrom/
 	rm -rf .venv .hypothesis .mypy_cache .pytest_cache .ruff_cache

@@ -171,7 +171,7 @@ def make(folder: Path, *args: str) -> str:
 
 def test_make_lists_its_targets(tmp_path: Path) -> None:
     targets = [line.split()[1] for line in make(tmp_path).splitlines()]
-    expected = "help run test check expected why soak bench maelstrom clean"
+    expected = "help run test check expected why model soak bench maelstrom real clean"
     assert targets == expected.split()
 
 
@@ -199,6 +199,28 @@ def test_make_maelstrom_unpacks_the_release_only_if_the_checksum_matches(tmp_pat
     assert not installed.exists()
     make(tmp_path, *args, f"SHA256={hashlib.sha256(release.read_bytes()).hexdigest()}")
     assert installed.exists()
+
+
+def test_make_real_does_not_fall_back_to_the_workbench(tmp_path: Path) -> None:
+    with pytest.raises(subprocess.CalledProcessError):
+        make(tmp_path, "real")
+    assert not (tmp_path / "store").exists()
+
+
+@pytest.mark.parametrize("detects_anomaly", [True, False])
+def test_make_real_expects_only_the_unreplicated_run_to_fail(
+    detects_anomaly: bool, tmp_path: Path
+) -> None:
+    invalid = 'case "$*" in *--unreplicated*) echo "Analysis invalid!"; exit 1;; esac\n'
+    fake = tmp_path / "fake" / "maelstrom"
+    fake.parent.mkdir()
+    fake.write_text(f"#!/bin/sh\n{invalid * detects_anomaly}echo 'Everything looks good!'\n")
+    fake.chmod(0o755)
+    if detects_anomaly:
+        assert make(tmp_path, "real", f"MAELSTROM={fake}").count("\nok ") == 7
+    else:
+        with pytest.raises(subprocess.CalledProcessError):
+            make(tmp_path, "real", f"MAELSTROM={fake}")
 
 
 # The launcher

@@ -22,3 +22,16 @@ jobs:
         with:
           python-version: ${{ matrix.python-version }}
       - run: bash .ci/run
+
+  maelstrom:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "17"
+      - run: sudo apt-get update -qq && sudo apt-get install -qq gnuplot-nox graphviz
+      - run: make maelstrom
+      - run: make real

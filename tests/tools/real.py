@@ -1,0 +1,60 @@
+"""`make real`: tests raft.py on the real Maelstrom, and never on the workbench.
+
+It runs the README's lin-kv commands, and both transaction workloads under partitions. The exit
+status is 0 if each has the expected verdict: invalid with --unreplicated, and otherwise valid.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import runpy
+import shlex
+import subprocess
+import sys
+
+from support import ROOT
+
+TRANSACTIONS = [
+    f"test -w {workload} --bin raft.py --node-count 3 --concurrency 2n --time-limit 10 --rate 30 "
+    "--nemesis partition --nemesis-interval 2"
+    for workload in ("txn-list-append", "txn-rw-register")
+]
+# Maelstrom's exit status and last line for each verdict
+VALID, INVALID = (0, "Everything looks good!"), (1, "Analysis invalid!")
+
+
+def commands() -> list[str]:
+    """Returns the arguments of each test."""
+    readme = re.sub(r" \\\n +", " ", (ROOT / "README.md").read_text("utf-8"))
+    return [*re.findall(r"\./maelstrom (test -w lin-kv [^`\n]*)", readme), *TRANSACTIONS]
+
+
+def main() -> int:
+    real, _ = runpy.run_path(str(ROOT / "maelstrom"))["choose"](["test"])
+    if not real:
+        sys.exit(
+            "make real needs the real Maelstrom and Java. Run `make maelstrom`, or set $MAELSTROM "
+            "to its path."
+        )
+    failures = 0
+    for command in commands():
+        status, last_line = INVALID if "--unreplicated" in command else VALID
+        done = subprocess.run(
+            [sys.executable, "maelstrom", *shlex.split(command)],
+            env={**os.environ, "MAELSTROM": real},  # leaves the launcher no other choice
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            encoding="utf-8",
+            errors="replace",
+        )
+        is_expected = done.returncode == status and last_line in done.stdout
+        print(f"{'ok' if is_expected else 'FAILED':6} ./maelstrom {command}", flush=True)
+        if not is_expected:
+            failures += 1
+            print(f'Expected "{last_line}". The output ends with:\n{done.stdout[-3000:]}')
+    return int(failures > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
