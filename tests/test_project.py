@@ -211,7 +211,7 @@ def test_make_real_does_not_fall_back_to_the_workbench(tmp_path: Path) -> None:
 def test_make_real_expects_only_the_unreplicated_run_to_fail(
     detects_anomaly: bool, tmp_path: Path
 ) -> None:
-    invalid = 'case "$*" in *--unreplicated*) echo "Analysis invalid!"; exit 1;; esac\n'
+    invalid = 'case "$*" in *--unreplicated*) echo ":linearizable {:valid? false"; exit 1;; esac\n'
     fake = tmp_path / "fake" / "maelstrom"
     fake.parent.mkdir()
     fake.write_text(f"#!/bin/sh\n{invalid * detects_anomaly}echo 'Everything looks good!'\n")

@@ -93,13 +93,14 @@ STEPS = {
         {recovers("n2", "n1", "n0")}, n1 become_candidate 1, n1 on_request_vote n2,
         n1 count_votes""",
     ),
-    # n2 commits an entry with n0, recovers with an empty log, and wins with n1's vote.
+    # n2 commits an entry with n0, recovers with an empty log, and wins with n1's vote. If it
+    # may not campaign, n1 tries to win with n2's vote instead.
     "NO_FLOOR": Step(
         Mutant("vote_floor=max(positions)", "vote_floor=Position(0, 0)"),
         LEADER_COMPLETENESS,
         f"""n2 become_candidate 1, n2 on_request_vote n0, n2 count_votes, n0 accept_entries 1,
         n2 lose_state, {recovers("n2", "n1", "n0")}, n2 become_candidate 2, n2 on_request_vote n1,
-        n2 count_votes""",
+        n2 count_votes, n1 become_candidate 2, n1 on_request_vote n2, n1 count_votes""",
     ),
     # As before, but n0 loses the entry too, and takes n2's empty log for all that there is.
     "POSITION_BEFORE_CATCHING_UP": Step(
@@ -144,9 +145,12 @@ class Replay(BaseCluster[Any]):
         return self.violations
 
     def become_candidate(self, node_id: str, term: str) -> None:
-        if (it := self.servers[node_id].server.raft) and it.has_caught_up():
+        """The node times out. If it then campaigns, its pre-vote is taken to succeed."""
+        if it := self.servers[node_id].server.raft:
             self.nodes[node_id].take_turn(it.observe_term, int(term) - 1)
-            self.nodes[node_id].take_turn(it.become_candidate)
+            self.nodes[node_id].take_turn(it.role.on_timeout)
+            if role_of(it) == "pre-candidate":
+                self.nodes[node_id].take_turn(it.become_candidate)
 
     def on_request_vote(self, node_id: str, *peers: str) -> None:
         for peer in peers:

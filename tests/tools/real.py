@@ -20,8 +20,10 @@ TRANSACTIONS = [
     "--nemesis partition --nemesis-interval 2"
     for workload in ("txn-list-append", "txn-rw-register")
 ]
-# Maelstrom's exit status and last line for each verdict
-VALID, INVALID = (0, "Everything looks good!"), (1, "Analysis invalid!")
+# Maelstrom's exit status for each verdict, and text from its output. An invalid run must be so for
+# the right reason, and not because no operation succeeded.
+VALID, INVALID = (0, "Everything looks good!"), (1, ":linearizable {:valid? false")
+MAX_SECONDS = 600  # for one test
 
 
 def commands() -> list[str]:
@@ -39,7 +41,7 @@ def main() -> int:
         )
     failures = 0
     for command in commands():
-        status, last_line = INVALID if "--unreplicated" in command else VALID
+        status, text = INVALID if "--unreplicated" in command else VALID
         done = subprocess.run(
             [sys.executable, "maelstrom", *shlex.split(command)],
             env={**os.environ, "MAELSTROM": real},  # leaves the launcher no other choice
@@ -47,12 +49,13 @@ def main() -> int:
             stderr=subprocess.STDOUT,
             encoding="utf-8",
             errors="replace",
+            timeout=MAX_SECONDS,
         )
-        is_expected = done.returncode == status and last_line in done.stdout
+        is_expected = done.returncode == status and text in done.stdout
         print(f"{'ok' if is_expected else 'FAILED':6} ./maelstrom {command}", flush=True)
         if not is_expected:
             failures += 1
-            print(f'Expected "{last_line}". The output ends with:\n{done.stdout[-3000:]}')
+            print(f'Expected "{text}". The output ends with:\n{done.stdout[-3000:]}')
     return int(failures > 0)
 
 

@@ -19,6 +19,9 @@
    - Timers and Pre-Vote, which only hold actions back. Liveness is not checked.
    - Snapshots, the Map, sessions, and the commit index of followers.
    - Stepping down within a term, and restarts with an intact file. They only end a role early.
+   - A vote for a campaign that has ended. It elects nobody, so it counts as a stray term. That
+     leaves the vote free, which also covers repeating it to the candidate's next incarnation.
+   - Figure 8, whose schedule needs four terms. `make why` has it.
    - Damaged files. They count as lost, since `is_damaged` only rules out a first start.
 
    -D sets the scope: NODES (3 to 5); TERMS and ENTRIES in a log (1 to 3); LOSSES of state, nodes
@@ -187,7 +190,7 @@ inline begin_read() { for (j : 1 .. TERMS) { read_must_see = MAX(read_must_see, 
 
 inline forward_requests() { /* Forwarder.forward_requests */
     begin_read(); forwarded_in_term = self.term;
-    IF(WOULD_BE_CORRECT, drop_read())
+    IF(!read_must_see, drop_read())
 }
 
 inline read() { /* Leader.read and Leader.read_for_follower */
