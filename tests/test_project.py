@@ -316,9 +316,11 @@ def test_the_launcher_falls_back_to_the_workbench_and_prints_why(clone: Clone) -
 
 def test_the_real_maelstrom_gets_the_concurrency_that_lin_kv_needs(clone: Clone) -> None:
     clone.put(clone.bin / "maelstrom", "real")
-    assert clone.run("test", "-w", "lin-kv")[1] == "real test --concurrency 2n -w lin-kv\n"
+    _, out, stderr = clone.run("test", "-w", "lin-kv")
+    assert out == "real test --concurrency 2n -w lin-kv\n" and "--concurrency 2n" in stderr
     args = "test -w lin-kv --concurrency 4n --nemesis partition"
-    assert clone.run(*args.split())[1] == f"real {args}\n"
+    _, out, stderr = clone.run(*args.split())
+    assert out == f"real {args}\n" and "--concurrency" not in stderr
 
 
 def test_check_always_runs_the_workbench(clone: Clone) -> None:

@@ -137,6 +137,7 @@ FINDINGS = [
         example("message-storm", per_op=1000.0, times=5000, output='{"type": "add"}'),
         nodes=["n0", "n1"],
     ),
+    example("message-storm", case="forwarded", type="echo", times=5000, output=ECHO),
     example(
         "unsupported-request", case="service", receiver="lin-tso", type="read", supported=["ts"]
     ),

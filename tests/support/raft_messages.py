@@ -158,8 +158,31 @@ VIOLATIONS: list[tuple[Code, dict[str, Any], list[Message]]] = [
         ],
     ),
     (
+        "election-safety",
+        {"case": "minority", "leader": "n1", "votes": ["n1", "n2"], "repeated": ["n2"]},
+        [  # n1 leads with 2 of 5 votes, and gets a third only afterwards
+            campaign("n1", 1),
+            *[vote("n2", "n1", 1)] * 2,
+            append("n1", 1),
+            vote("n4", "n1", 1),
+            campaign("n0", 1, dest="n3"),
+            vote("n3", "n0", 1),
+            append("n0", 1),
+        ],
+    ),
+    (
         "majority-vote",
-        {"nodes": ["n0"], "term": 2, "votes": ["n0"], "others": ["n1", "n2"]},
+        {"votes": ["n0", "n3"], "repeated": ["n3"]},
+        [*FIRST_TERM, campaign("n0", 2, dest="n3"), *[vote("n3", "n0", 2)] * 2, append("n0", 2)],
+    ),
+    (
+        "election-restriction",
+        {"case": "log-shrank", "restarted": False, "late": True},
+        [*FIRST_TERM, append("n1", 1, entries=(1,)), campaign("n2", 2, (1, 1), "n0")],
+    ),
+    (
+        "majority-vote",
+        {"nodes": ["n0"], "term": 2, "votes": ["n0"], "others": ["n1", "n2"], "repeated": []},
         [
             *FIRST_TERM,
             campaign("n0", 2, (1, 2)),

@@ -67,6 +67,13 @@ def test_an_unknown_name_disables_only_the_invariants_that_need_it() -> None:
     assert matches(findings[1], "raft-unchecked", field="prev_log_index")
 
 
+@pytest.mark.parametrize("anomalies", [[], [Finding("stale-read", events=[0, 1])]])
+def test_reads_are_not_listed_as_checked_beside_an_anomaly(anomalies: list[Finding]) -> None:
+    run = recorded(*FIRST_TERM)
+    run.metadata.checker_findings = anomalies
+    assert ("read-index" in find(check(run), "raft-checked").details["checked"]) != bool(anomalies)
+
+
 def warnings(findings: Iterable[Finding]) -> list[Finding]:
     return [finding for finding in findings if finding.severity == "warning"]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from pathlib import Path
 
@@ -22,6 +23,7 @@ from workbench.model.options import Options
 from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Pipes, Record, RequestTimeout
 from workbench.model.verdict import reason, warning
+from workbench.run.runner import Runner
 
 
 def options(node_count: int) -> Options:
@@ -172,6 +174,84 @@ def test_node_that_does_nothing_with_a_reply_is_reported(tmp_path: Path) -> None
     program = "node.on('echo', lambda msg: node.rpc('lin-tso', {'type': 'ts'}, lambda reply: None))"
     run = simulate(tmp_path, program, "-w echo --time-limit 1")
     find(findings(run), "stalled-handler", nodes=["n0"], peer="lin-tso")
+
+
+@pytest.mark.parametrize("time_limit", [0.1, 0.6])
+def test_a_timeout_has_one_account_with_its_own_reply(time_limit: float, tmp_path: Path) -> None:
+    """n1 forwards a request, in the longer run two, and ignores the replies."""
+    ops = '[0 1 :echo "a"] [0 0 :echo "b"]' + ' [0.5 3 :echo "c"]' * (time_limit > 0.5)
+    args = f"-w echo --node-count 2 --concurrency 4 --time-limit {time_limit} --operations '{ops}'"
+    run = simulate(tmp_path, RELAY % "None", args)
+    assert codes(timeouts.traced_request(run)) == ["unanswered-request"]
+
+
+def test_a_reply_for_another_request_does_not_explain_a_timeout(tmp_path: Path) -> None:
+    program = "node.on('echo', lambda msg: node.rpc('lin-tso', {'type': 'ts'}, lambda reply: None))"
+    ops = '[0 0 :echo "a"] [0.5 1 :echo "b"]'
+    run = simulate(
+        tmp_path, program, f"-w echo --concurrency 2 --time-limit 1 --operations '{ops}'"
+    )
+    assert "stalled-handler" not in codes(findings(run))
+
+
+@pytest.mark.parametrize(("hops", "is_reported"), [(3, False), (1_500, True)])
+@pytest.mark.parametrize("src", ["msg['src']", "'n0'"])
+def test_forwarded_request_counts_for_its_sender_and_a_loop_is_named(
+    src: str, hops: int, is_reported: bool, tmp_path: Path
+) -> None:
+    program = f"""
+seen = []
+
+@node.on("echo")
+def echo(msg):
+    seen.append(msg)
+    if len(seen) <= {hops}:
+        node.node_id = {src}
+        node.send("n0", msg["body"])
+        node.node_id = "n0"
+    else:
+        node.reply(seen[0], dict(type="echo_ok", echo=msg["body"]["echo"]))"""
+    run = simulate(tmp_path, program, "-w echo --time-limit 0.1 --operations '[0 0 :echo \"a\"]'")
+    storms = [each for each in findings(run) if each.code == "message-storm"]
+    assert run.messages_per_op == hops
+    assert all(call.reply for call in run.calls.values() if run.is_client(call.request.src))
+    assert [matches(each, "message-storm", case="forwarded", times=hops) for each in storms] == (
+        [True] * is_reported
+    )
+
+
+@pytest.mark.parametrize(("dest", "fields"), [("n1", {}), ("lin-kv", {"key": 0})])
+def test_polling_is_not_called_forwarding(
+    dest: str, fields: dict[str, int], tmp_path: Path
+) -> None:
+    body = json.dumps({"type": "read", "msg_id": 1, **fields})
+    links = [("c1", "n0"), *[("n0", dest)] * node_bugs.MIN_FORWARDS]
+    sent = [Envelope(id, *link, id * SECOND, "read", body) for id, link in enumerate(links)]
+    assert not [*node_bugs.message_storm(Record(options(2), tmp_path, [], Journal(sent)))]
+
+
+def test_message_that_is_due_after_the_run_is_not_lost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run_and_linger(runner: Runner) -> None:
+        await original(runner)
+        await asyncio.sleep(10)  # in virtual time
+
+    original = Runner.run
+    monkeypatch.setattr(Runner, "run", run_and_linger)
+    program = f"{ECHO}node.on_init(lambda: node.broadcast({{'type': 'hello'}}))"
+    run = simulate(
+        tmp_path, program, "-w echo --node-count 2 --rate 0 --time-limit 1 --latency 5000"
+    )
+    assert {(each.lost, *each.received_at) for each in run.between_servers} == {("",)}
+
+
+@pytest.mark.parametrize("events", ["loss recv", "recv partition", "recv recv down"])
+def test_duplicated_message_is_not_lost_if_one_copy_arrives(events: str) -> None:
+    log = Journal()
+    for event in ["send", *events.split()]:
+        log.log(event, {"id": 0, "src": "n0", "dest": "n1", "body": {}}, 1)
+    assert (log[0].lost, log[0].received_at) == ("", [1])
 
 
 def test_a_request_rate_lowered_by_timeouts_is_reported(tmp_path: Path) -> None:

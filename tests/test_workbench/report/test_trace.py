@@ -237,16 +237,11 @@ def test_message_that_arrives_after_the_reply_is_annotated(tmp_path: Path) -> No
     ]
 
 
-def test_duplicated_write_is_shown(tmp_path: Path) -> None:
-    write = {"type": "write", "key": 0, "value": 3}
-    sent = envelopes(("n1", "n0", 10, 11, write, ""), ("n1", "n0", 12, 13, {"type": "beat"}, ""))
-    for message in sent:
-        message.received_at.append(50 * MILLISECOND)
-    history = [Op(1, "invoke", "write", [0, 3], 0, 0)]
-    run = Record(options("-w lin-kv"), tmp_path, history, Journal(sent))
-    assert format_trace(build_trace(run))[2:] == [
-        "   0.050  n0       --- received a duplicate from n1: write key=0 value=3"
-    ]
+def test_duplicated_message_is_marked_and_not_folded(tmp_path: Path) -> None:
+    sent = envelopes(*[("n1", "n0", ms, ms + 1, {"type": "vote"}, "") for ms in (10, 20)])
+    sent[1].received_at.append(50 * MILLISECOND)
+    lines = build_trace(Record(options("-w lin-kv"), tmp_path, [], Journal(sent)))
+    assert [line.text for line in lines] == ["vote", "vote  (duplicate arrives at 0.050)"]
 
 
 def test_long_list_of_objects_is_reduced_to_its_length() -> None:

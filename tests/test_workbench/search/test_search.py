@@ -16,6 +16,12 @@ import pytest
 from support import ROOT
 from support.findings import find, saved_findings
 from support.terminal import ENVIRONMENT, runnable
+from workbench.cli import flags
+from workbench.model.record import Record
+from workbench.report.console import Console
+from workbench.report.trace import Line
+from workbench.search.driver import Search
+from workbench.search.trial import Counterexample, Failure
 from workbench.store.run_files import recorded_command
 
 DEADLINE_SECONDS = 120
@@ -215,3 +221,16 @@ def test_there_is_no_search_without_operations(tmp_path: Path, start: Start) -> 
     output = process.communicate()[0]
     assert "store/unique-ids" in output
     assert "counterexample" not in output
+
+
+@pytest.mark.parametrize(("second", "has_shrunk"), [("add 7", False), ("add 0", True)])
+def test_the_same_trace_is_not_printed_twice(second: str, has_shrunk: bool, tmp_path: Path) -> None:
+    options, console = flags.parse(["--bin", str(ROOT / "raft.py")]), Console(is_quiet=True)
+    search = Search(Record(options, tmp_path), console)
+    for time, text in (10**9, "add 7"), (10**8, second):
+        lines, folder = [Line(time, 0, ("c1", "n0"), text, 1)], tmp_path / str(time)
+        failure = Failure("traceback")
+        search._print(Counterexample(options, folder, failure, "", lines, [], [], options, False))
+    output = console.log[-1]
+    assert (second in output) == ("shrinks to" in output) == has_shrunk
+    assert "--bin" in output

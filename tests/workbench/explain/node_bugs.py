@@ -10,7 +10,7 @@ from pathlib import Path
 
 from workbench.checkers import raft
 from workbench.clock import SECOND
-from workbench.explain.timeouts import about_messages
+from workbench.explain.timeouts import about_messages, carries
 from workbench.model import tracebacks
 from workbench.model.finding import Finding, Severity, merge_findings
 from workbench.model.history import shorten
@@ -26,6 +26,7 @@ CAS_ERROR_TEXT = re.compile("current value (.*) is not (.*)")
 # A message storm is one message repeated on one link at a rate that exceeds both of these limits.
 STORM_PER_SECOND = 100
 STORM_PER_OPERATION = 10
+MIN_FORWARDS = 1_000  # a request that crosses one link this often is a storm, however long the run
 FLOOD_PER_SECOND = 5_000  # above this total message rate, real processes may fall behind
 
 
@@ -146,12 +147,12 @@ def isolated_nodes(record: Record) -> Iterator[Finding]:
 
 
 def message_storm(record: Record) -> Iterator[Finding]:
-    """Reports nodes that repeat one message endlessly, or send so much that requests time out."""
+    """Reports nodes that repeat one message endlessly, or send so much that requests time out.
+
+    If that message carries a client's request, the finding says so.
+    """
     operations, per_op = record.operation_count, record.messages_per_op or 0
-    if per_op <= STORM_PER_OPERATION:
-        return
-    gap_start, _ = record.gap
-    messages = [message for message in record.between_servers if message.sent_at <= gap_start]
+    messages = [message for message in record.between_servers if message.sent_at <= record.gap[0]]
     if not messages:
         return
     # Replies to different requests are different messages, even if their payloads are equal.
@@ -167,8 +168,23 @@ def message_storm(record: Record) -> Iterator[Finding]:
     # Load cannot cause a timeout in virtual time.
     has_real_timeouts = record.metadata.unanswered and not record.options.simulate
     is_flood = per_second > FLOOD_PER_SECOND and has_real_timeouts
-    if is_storm or is_flood:
-        excerpt = shorten(payload)
-        details = {"per_op": per_op, "times": repeats, "output": excerpt}
+    details = {"per_op": per_op, "times": repeats, "output": shorten(payload)}
+
+    # Clients may send equal requests, and each of them may be forwarded.
+    example = next(message for message in messages if message.payload == payload)
+    requests = [
+        each
+        for each in record.messages
+        if (is_storm or repeats >= MIN_FORWARDS)
+        and record.is_node(dest)
+        and record.is_client(each.src)
+        # A request that has only a type and a msg_id could equal one of the node's own.
+        and (len(each.content) > 2 or example.claimed_src == each.src)
+        and carries(example, each)
+    ]
+    if requests and repeats > STORM_PER_OPERATION * len(requests):
+        details |= {"case": "forwarded", "type": requests[0].type}
+        yield Finding("message-storm", record.cause_or("note"), [src, dest], details=details)
+    elif per_op > STORM_PER_OPERATION and (is_storm or is_flood):
         severity = record.cause_or("note") if is_flood else "note"
         yield Finding("message-storm", severity, [src, dest], details=details)

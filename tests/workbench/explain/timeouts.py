@@ -76,11 +76,13 @@ def traced_request(record: Record) -> Iterator[Finding]:
         key=lambda pair: (pair[1].request.dest not in silent, counts[pair[1].request.payload]),
     )
     request = call.request
-    if not unanswered_requests(record) and (cause := _cause(record, timeout, request)):
-        yield replace(cause, severity="note")
-        if cause.code == "node-unavailable":  # the request went no further
-            return
     route = _route(record, request, timeout.time)
+    cause = None if unanswered_requests(record) else _cause(record, timeout, request)
+    # Give one account: the route of a forwarded request already shows the reply that it stalled on.
+    if cause and not (cause.code == "stalled-handler" and len(route) > 1):
+        yield replace(cause, severity="note")
+        if cause.code in ("node-unavailable", "stalled-handler"):  # the request went no further
+            return
     if call.reply:
         route.append(call.reply)
     last = route[-1]
@@ -105,20 +107,26 @@ def _route(record: Record, request: Envelope, end: int) -> list[Envelope]:
     Only one forwarded message is included per receiver: the first that arrived by `end`, or else
     the last that was sent.
     """
-    # A relay may replace the msg_id, but a type alone would match unrelated messages.
-    fields = {name: value for name, value in request.content.items() if name != "msg_id"}
-    fields = fields if len(fields) > 1 else request.content
     reached_at = {request.dest: _arrival(request)}
     hops = dict[str, list[Envelope]]()  # by receiver
     for message in record.between_servers:
         is_in_time = reached_at.get(message.src, math.inf) <= message.sent_at <= end
         is_new = reached_at.get(message.dest, math.inf) > end
-        if is_in_time and is_new and _contains(message.content, fields):
+        if is_in_time and is_new and carries(message, request):
             reached_at[message.dest] = _arrival(message)
             call = record.calls.get(message.id)
             hops[message.dest] = [message, call.reply] if call and call.reply else [message]
     messages = {each.id: each for hop in hops.values() for each in hop if each.sent_at <= end}
     return [request, *(messages[id] for id in sorted(messages))]
+
+
+def carries(message: Envelope, request: Envelope) -> bool:
+    """Whether a message contains a request, as it does if it forwards that request."""
+    # A relay may replace the msg_id, but a type alone would match unrelated messages.
+    fields = {name: value for name, value in request.content.items() if name != "msg_id"}
+    return bool(fields) and _contains(
+        message.content, fields if len(fields) > 1 else request.content
+    )
 
 
 def _contains(value: Any, fields: Mapping[str, Any]) -> bool:
@@ -184,9 +192,7 @@ def _stuck_stdout(record: Record, timeout: RequestTimeout, request: Envelope) ->
         return report(case="no-newline", size=pipes.partial_bytes, output=pipes.partial_line)
     if pipes.is_closed:
         return report(case="closed")
-    has_printed = record.sent_by(node, request.sent_at, timeout.time) or any(
-        finding.code == "wrong-source" for finding in record.metadata.live_findings
-    )
+    has_printed = record.sent_by(node, request.sent_at, timeout.time)
     if request.type == "init" and pipes.unread_since is None and not has_printed:
         return report(case="silent")
     return None
@@ -240,13 +246,28 @@ def _unavailable_node(record: Record, timeout: RequestTimeout, request: Envelope
 
 
 def _stalled_handler(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
-    """Detects a node that made an RPC, received the reply, and has sent nothing since."""
+    """Detects a node that made an RPC, received the reply, and has sent nothing since.
+
+    The RPC must belong to this request: it forwards the request, or no other request was pending.
+    """
     node = request.dest
     deadline = timeout.time - PIPE_LAG
     if _arrival(request) > deadline or _first_stop(record, node, request.sent_at, timeout.time):
         return None
     call = _last_call(record, node, request.sent_at, timeout.time)
     if not (call and call.reply and call.is_answered(deadline)):
+        return None
+    since = request.sent_at - (timeout.time - request.sent_at)  # earlier requests have timed out
+    others = (
+        other
+        for other in record.calls.values()
+        if other.request.dest == node
+        and since < other.request.sent_at <= call.request.sent_at
+        and record.is_client(other.request.src)
+        and other.request is not request
+        and not other.is_answered(request.sent_at)
+    )
+    if any(others) and call.request not in _route(record, request, timeout.time):
         return None
     finding = about_messages("stalled-handler", node, request, call.request, call.reply)
     return finding.with_details(

@@ -7,8 +7,9 @@ It is stored as messages.jsonl, one JSON object per line, in the order sent:
 
 Times are in ns, on the same clock as the history. "received" is empty if the message was lost or
 still in flight when the run ended, and may have two entries if it was duplicated. "lost" names the
-fault that dropped the message, or is "down" if the receiver was not running. A long body is stored
-as a truncated string.
+fault that dropped the message, or is "down" if the receiver was not running; it is empty if any
+copy arrived. "src" is the real sender; if the message named another, that is its "claimed_src". A
+long body is stored as a truncated string.
 """
 
 from __future__ import annotations
@@ -60,6 +61,12 @@ class Envelope:
     # False if `body` was truncated. A flag is needed because a truncated body may still be valid
     # JSON.
     is_whole: bool = True
+    claimed_src: str = ""  # the message's "src" if that is not its sender; replies go there
+
+    @property
+    def expects_reply(self) -> bool:
+        """Whether a reply to this message could be addressed to its sender."""
+        return self.msg_id is not None and not self.claimed_src
 
     @property
     def payload(self) -> str:
@@ -93,16 +100,16 @@ class Journal(dict[int, Envelope]):
 
     def log(self, event: str, message: Message, time: int) -> None:
         """Records a network event: "send", "recv", or the reason that the message was lost."""
-        self.traffic[event, message["src"], message["dest"]] += 1
         if event == "send":
             self._add(message, time)
-        elif envelope := self.get(message["id"]):
+        envelope = self.get(message["id"])
+        self.traffic[event, envelope.src if envelope else message["src"], message["dest"]] += 1
+        if envelope and event != "send":
             if event == "recv":
                 envelope.received_at.append(time)
-            else:
-                envelope.lost = event
-            if event == "down":  # the network delivered it, but no process was there to read it
+            elif event == "down":  # the network delivered it, but no process was there to read it
                 envelope.received_at.pop()
+            envelope.lost = "" if envelope.received_at else event
 
     def _add(self, message: Message, time: int) -> None:
         id, body = message["id"], message["body"]
@@ -113,7 +120,7 @@ class Journal(dict[int, Envelope]):
         self._free_chars -= len(text)
         self[id] = Envelope(
             id,
-            message["src"],
+            message.get("sender") or message["src"],
             message["dest"],
             sent_at=time,
             type=shorten(str(body.get("type")), MAX_VALUE_CHARS),
@@ -121,6 +128,7 @@ class Journal(dict[int, Envelope]):
             msg_id=body.get("msg_id"),
             in_reply_to=body.get("in_reply_to"),
             is_whole=is_whole,
+            claimed_src=message["src"] if "sender" in message else "",
         )
         self.count = id + 1
         if id >= MAX_MESSAGES_KEPT:  # evict the oldest message of the second half

@@ -243,7 +243,7 @@ class Record:
                 has_valid_id = self.is_node(message.dest) or type(message.in_reply_to) is int
                 if call and has_valid_id and not call.reply:
                     call.reply = message
-            if message.msg_id is not None:
+            if message.expects_reply:
                 latest[message.src, str(message.msg_id)] = call = Call(message)
                 if not is_reply:
                     calls[message.id] = call

@@ -118,7 +118,10 @@ class Selection:
 
         def fold_key(exchange: Exchange, is_exact: bool) -> tuple[object, ...]:
             request = exchange.request
-            content = " ".join(f"{message.payload} {message.lost}" for message in exchange.messages)
+            content = " ".join(
+                f"{each.payload} {each.lost} {max(1, len(each.received_at))}"
+                for each in exchange.messages
+            )
             ids = client_barriers if exchange.has_client else server_barriers
             # Identify the interval between barriers that the request is in. The two bisections
             # differ only for a barrier itself, so a barrier is never grouped with another exchange.
@@ -269,7 +272,7 @@ def _stale_reads(record: Record) -> set[int]:
             break
         # A request without a msg_id cannot be matched to its reply, so the key's value is unknown
         # from here on.
-        if message.dest == "seq-kv" and message.msg_id is None:
+        if message.dest == "seq-kv" and not message.expects_reply:
             body = message.content
             versions[json.dumps(body.get("key"))] += [body.get("value", body.get("to")), unknown]
         request = record.request_by_reply.get(message.id)

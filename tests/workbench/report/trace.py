@@ -24,7 +24,7 @@ from workbench.model.history import MAX_EXCERPT_CHARS, client_events, node_fault
 from workbench.model.journal import Envelope, Journal
 from workbench.model.record import Record
 from workbench.report import witness
-from workbench.report.selection import Exchange, Selection, heaviest, integers_in, is_write
+from workbench.report.selection import Exchange, Selection, heaviest, integers_in
 from workbench.workloads import workload_of
 
 MARK = "▶"
@@ -169,6 +169,7 @@ class _MessageLines:
     def _text(self, message: Envelope) -> str:
         width = MAX_EXCERPT_CHARS if message.id in self._selection.marked else MESSAGE_WIDTH
         text = format_message(message, width, self._selection.values)
+        text += "".join(f"  (duplicate arrives at {seconds(t)})" for t in message.received_at[1:])
         return text + STALE_READ_NOTE if message.id in self._selection.stale_reads else text
 
     def _delivery_note(self, message: Envelope) -> str:
@@ -283,20 +284,9 @@ def _event(time: int, node: str, text: str) -> Line:
 
 
 def network_events(record: Record) -> list[Line]:
-    """Returns trace lines for duplicated writes, healed faults, and undelivered values."""
+    """Returns trace lines for healed faults and undelivered values."""
     end = witness.end(record)
-    lines = [*_duplicated_writes(record), *_fault_ends(record)]
-    return [*(line for line in lines if line.time <= end), *_missing_value(record)]
-
-
-def _duplicated_writes(record: Record) -> Iterator[Line]:
-    """Yields a line for each repeated delivery of a client's write that a node forwarded."""
-    kinds = {op.f for op in record.history}
-    for message in record.between_servers:
-        for time in message.received_at[1:]:
-            if message.type in kinds and is_write(message):
-                text = format_message(message, MESSAGE_WIDTH)
-                yield _event(time, message.dest, f"received a duplicate from {message.src}: {text}")
+    return [*(line for line in _fault_ends(record) if line.time <= end), *_missing_value(record)]
 
 
 def _fault_ends(record: Record) -> Iterator[Line]:

@@ -146,7 +146,7 @@ class Cluster:
 
     def _on_stdout(self, node_id: str, line: bytes) -> None:
         if message := self._validator.parse(node_id, line):
-            self.network.send(message)
+            self.network.send(message, node_id)
 
 
 def _environment(data_dir: Path | None) -> dict[str, str]:

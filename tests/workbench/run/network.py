@@ -111,12 +111,16 @@ class Network:
         inbox.receive = receive
         self._wake(inbox)
 
-    def send(self, message: Message) -> int:
-        """Sends a valid message to a known client or server, and returns the message's id."""
+    def send(self, message: Message, sender: str = "") -> int:
+        """Sends a valid message to a known client or server, and returns the message's id.
+
+        `sender` is the node that printed the message. If "src" names someone else, the message is
+        routed by "src", as in Maelstrom, and its "send" event has an additional "sender".
+        """
         id, src, dest = next(self._ids), message["src"], message["dest"]
         # Keep Maelstrom's field order (maelstrom.net.message), in case a node depends on it.
         message = {"id": id, "src": src, "dest": dest, "body": message["body"]}
-        self._on_event("send", message)
+        self._on_event("send", message if sender in ("", src) else message | {"sender": sender})
         if receive := self.clients.get(dest):
             self._deliver(message, receive)
             return id

@@ -359,6 +359,10 @@ class Runner:
         return op
 
     def _on_message(self, event: str, message: Message) -> None:
+        # The event loop takes one more turn after the nodes are stopped. A message that is due then
+        # was still in flight when the run ended.
+        if self._record.metadata.end:
+            return
         self._record.journal.log(event, message, now_ns())
         self._observer.on_message(event, message)
 

@@ -7,6 +7,7 @@ the background, and the smallest counterexample is printed with the verdict.
 from __future__ import annotations
 
 import asyncio
+import re
 import shlex
 import shutil
 import tempfile
@@ -205,7 +206,10 @@ class Search:
         if previous and previous.folder == example.folder:
             return
         self._printed, target = example, failure_of(record)
-        if previous:
+        if previous and _without_times(previous) == _without_times(example):
+            heading = "Shrinking did not change the trace."
+            example = example._replace(description="", trace=[])  # leaves only the command
+        elif previous:
             heading = "The counterexample shrinks to:"
         elif target and not example.failure.matches(target):
             heading = "No trial reproduced this failure, but one failed differently:"
@@ -233,9 +237,13 @@ def format_counterexample(example: Counterexample, original_folder: Path) -> str
         hint = f"To reproduce (failed in {example.reproductions} of {RERUNS} reruns):\n{command}"
     else:
         hint = f"This failure is intermittent: it did not recur in {RERUNS} reruns."
-    return "\n".join(
-        ["", example.description, "", *trace.format_trace(example.trace), "", hint, ""]
-    )
+    paragraphs = example.description, "\n".join(trace.format_trace(example.trace)), hint
+    return "".join(f"\n{paragraph}\n" for paragraph in paragraphs if paragraph)
+
+
+def _without_times(example: Counterexample) -> list[str]:
+    """Returns the words of a printed trace, except its times, which differ between real runs."""
+    return re.sub(r"\d+\.\d{3}", "", "\n".join(trace.format_trace(example.trace))).split()
 
 
 def _default_search_seconds(record: Record) -> float:

@@ -42,6 +42,7 @@ ENVELOPE_FIELDS = {
     "msg_id": "msg_id",
     "in_reply_to": "in_reply_to",
     "lost": "lost",
+    "claimed_src": "claimed_src",
 }
 # The errors from a file system without symlinks, such as a Windows drive under WSL.
 NO_SYMLINK_ERRNOS = {errno.EPERM, errno.ENOTSUP, errno.ENOSYS}

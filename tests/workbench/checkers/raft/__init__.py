@@ -52,6 +52,9 @@ def check(record: Record, checks_reads: bool = True) -> Iterator[Finding]:
     violations += [
         each for each in progress.violations(record, messages) if each.code not in skipped
     ]
+    # `Reads` finds only some unsafe reads, so it cannot vouch for a history that has an anomaly.
+    if any(finding.events for finding in record.metadata.checker_findings):
+        checked = [code for code in checked if code != "read-index"]
     if violations:
         yield min(violations, key=lambda finding: finding.time or 0)
     elif checked:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from workbench.checkers.raft.messages import (
     AppendEntries,
@@ -85,7 +85,9 @@ class Elections:
         self.first_appends: dict[int, AppendEntries] = {}
         self._latest_campaign_term: dict[str, int] = {}  # by candidate
         self._votes_cast: dict[tuple[int, str], tuple[str, Message]] = {}  # by (term, voter)
-        self._votes_received = defaultdict[tuple[int, str], set[str]](set)  # by (term, candidate)
+        # How often each voter's vote arrived before the candidate acted as leader, by (term,
+        # candidate). The count is 0 if a message only may have been such a vote.
+        self._votes_received = defaultdict[tuple[int, str], Counter[str]](Counter)
 
     def on_send(self, message: Message) -> Iterator[Finding]:
         if isinstance(message, RequestVote):
@@ -105,8 +107,10 @@ class Elections:
             # Without in_reply_to, count the vote both for the term that it carries and for the term
             # of the candidate's latest campaign.
             latest_term = self._latest_campaign_term.get(candidate, message.term)
-            for term in [request.term] if request else [message.term, latest_term]:
-                self._votes_received[term, candidate].add(message.src)
+            for term in {request.term} if request else {message.term, latest_term}:
+                if self.leader(term) != candidate:
+                    is_certain = isinstance(message, VoteResult) and term == message.term
+                    self._votes_received[term, candidate][message.src] += is_certain
 
     def leader(self, term: int) -> str | None:
         return self.first_appends[term].src if term in self.first_appends else None
@@ -135,22 +139,30 @@ class Elections:
         first = self.first_appends.setdefault(append.term, append)
         if first.src != append.src:
             leaders, proof = [first.src, append.src], [first, append]
-            yield violation("election-safety", leaders, proof, term=append.term)
+            elected = (each for each in leaders if (append.term, each) in self.campaigns)
+            minorities = filter(None, (self._minority(each, append.term) for each in elected))
+            details = next(({"case": "minority", **each} for each in minorities), {})
+            yield violation("election-safety", leaders, proof, term=append.term, **details)
         elif first is append and (campaign := self.campaigns.get((append.term, append.src))):
             yield from self._check_majority(campaign, append)
 
     def _check_majority(self, campaign: RequestVote, append: AppendEntries) -> Iterator[Finding]:
         """A candidate becomes leader only with votes from a majority."""
         leader, term = append.src, append.term
-        votes, majority = {leader, *self._votes_received[term, leader]}, len(self.voters) // 2 + 1
-        if len(votes) < majority:
-            yield violation(
-                "majority-vote",
-                [leader],
-                [campaign, append],
-                term=term,
-                votes=sorted(votes),
-                others=sorted(self.voters - votes),
-            )
-        elif len(votes) == majority:  # the leader must have counted its own vote
-            yield from self._check_single_vote(append, leader)
+        if minority := self._minority(leader, term):
+            yield violation("majority-vote", [leader], [campaign, append], term=term, **minority)
+        elif len({leader, *self._votes_received[term, leader]}) == len(self.voters) // 2 + 1:
+            yield from self._check_single_vote(append, leader)  # it must have counted its own vote
+
+    def _minority(self, leader: str, term: int) -> dict[str, Any] | None:
+        """Returns the evidence that a leader lacked a majority, or None if it may have had one."""
+        received = self._votes_received[term, leader]
+        votes = {leader, *received}
+        if 2 * len(votes) > len(self.voters):
+            return None
+        return {
+            "leader": leader,
+            "votes": sorted(votes),
+            "others": sorted(self.voters - votes),
+            "repeated": sorted(voter for voter, times in received.items() if times > 1),
+        }

@@ -212,7 +212,7 @@ def _classify(normalized: Sequence[Message]) -> list[Message]:
         if cls in (VoteResult, AppendResult) and message.request:
             fields.setdefault("term", message.request.fields.get("term"))
         messages.append(cls(envelope, message.request, fields, message.extras))
-        if envelope.msg_id is not None:  # a reused msg_id makes replies ambiguous
+        if envelope.expects_reply:  # a reused msg_id makes replies ambiguous
             id = message.src, str(envelope.msg_id)
             requests[id] = None if id in requests else messages[-1]
     return messages

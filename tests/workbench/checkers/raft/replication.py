@@ -161,6 +161,7 @@ class FollowerLogs:
                 entry=end.last,
                 candidate_entry=campaign.last_entry,
                 restarted=restarted,
+                late=bool(end.late_append),
             )
 
     def _on_entries(self, append: AppendEntries, end: LogEnd) -> None:

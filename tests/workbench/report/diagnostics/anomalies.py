@@ -133,13 +133,14 @@ TEMPLATES: dict[Code, Template] = {
     # lin-kv
     "stale-read": Template(
         "Stale read",
-        "{ops[0].client} read {values[0]} from {key} {ops[0].start}, but {ops[1].client}'s write "
-        "of {values[1]} completed {ops[1].end}",
+        "{ops[0].client} read {values[0]} from {key} {ops[0].start}, but {ops[1].client}'s "
+        "{write_of} {values[1]} completed {ops[1].end}",
         KNOSSOS_HINT,
+        extra=lambda fields: {"write_of": "cas to" if fields.ops[1].f == "cas" else "write of"},
         cases={
             "absent": case(
                 "{ops[0].client} got key-does-not-exist for {key} {ops[0].start}, but "
-                "{ops[1].client}'s write of {values[1]} completed {ops[1].end}"
+                "{ops[1].client}'s {write_of} {values[1]} completed {ops[1].end}"
             )
         },
     ),

@@ -107,6 +107,15 @@ TEMPLATES: dict[Code, Template] = {
         "the nodes sent {per_op:,.0f} messages per operation; the most frequent one, from "
         "{node} to {nodes[1]}, was sent {times:,} times",
         quote="{output}",
+        cases={
+            "forwarded": case(
+                "{node} forwarded the same {type} request to {receiver} {times:,} times",
+                "If no node can serve a request yet, queue it or reply with error 11.",
+            )
+        },
+        extra=lambda fields: {
+            "receiver": fields.fill("{nodes[1]}" if len({*fields.named["nodes"]}) > 1 else "itself")
+        },
     ),
     "unsupported-request": Template(
         "Unsupported request",
@@ -195,7 +204,7 @@ TEMPLATES: dict[Code, Template] = {
     "stalled-handler": Template(
         "Request to {node} timed out",
         "the node sent nothing after it received a reply from {peer} at {received_at:seconds}",
-        "Reply with {type}_ok. If the handler is still waiting, make sure that the node keeps "
+        "Reply to the {type}. If the handler is still waiting, make sure that the node keeps "
         "processing its input meanwhile.",
         "<Request: {messages[0]}\nReply from {peer}: {messages[2]}>",
     ),

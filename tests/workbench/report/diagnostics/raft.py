@@ -1,14 +1,26 @@
-"""Diagnostics for Raft's invariants. Section and figure numbers refer to the Raft paper."""
+"""Diagnostics for Raft's invariants. Section and figure numbers refer to the Raft paper.
+
+A hint states the rule that the messages prove to be broken. If several bugs would produce the same
+messages, it names all of them or none.
+"""
 
 from __future__ import annotations
 
 from workbench.model.finding import Code
 from workbench.report.diagnostics.template import Template, case
 
-PERSIST_HINT = "Write the term, the vote and the log to disk before replying (Figure 2)."
+PERSIST_HINT = "The term, the vote and the log must survive a restart (Figure 2)."
 TRUNCATE_HINT = (
-    "An append_entries may arrive late. Truncate the log only at an entry whose term conflicts "
-    "with the leader's."
+    "<{late} An append_entries with fewer entries arrived in between. It must not truncate the "
+    "log unless one of its entries conflicts.>"
+)
+MINORITY = (
+    "with votes from only {votes:and}, although {others:and} can also vote"
+    "<. The vote of {repeated:and} arrived more than once>"
+)
+MAJORITY_HINT = (
+    "A candidate needs votes from more than half of the nodes, all in its current term."
+    "< Count {repeated:and} only once.>"
 )
 RENAME_HINT = 'If that field has another name, rename it to "{field}".'
 RESTARTED = "<{restarted}, with a restart in between>"
@@ -35,12 +47,20 @@ TEMPLATES: dict[Code, Template] = {
     "vote-once": Template(
         "Double vote (Raft §5.2)",
         "{node} voted for both {nodes[1]} and {nodes[2]} in term {term}",
-        "Grant at most one vote per term. A candidate's vote for itself counts.",
+        "Grant at most one vote per term.<{is_candidate} A candidate's vote for itself counts.>",
+        extra=lambda fields: {"is_candidate": fields.named["node"] in fields.named["nodes"][1:]},
     ),
     "election-safety": Template(
         "Election Safety violated (Raft §5.2)",
         "{nodes[0]} and {nodes[1]} both acted as leader in term {term}",
-        "Grant at most one vote per term, and step down on seeing a higher term.",
+        "A node may act as leader only in a term whose election it has won.",
+        cases={
+            "minority": case(
+                "{nodes[0]} and {nodes[1]} both acted as leader in term {term}. {leader} did so "
+                + MINORITY,
+                MAJORITY_HINT,
+            )
+        },
     ),
     "vote-persisted": Template(
         "Double vote after a restart (Raft §5.2)",
@@ -49,16 +69,14 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "majority-vote": Template(
         "Leader without a majority (Raft §5.2)",
-        "{node} became leader of term {term} with votes from only {votes:and}, although "
-        "{others:and} can also vote",
-        "A candidate needs votes from more than half of the nodes, all in its current term.",
+        "{node} became leader of term {term} " + MINORITY,
+        MAJORITY_HINT,
     ),
     "leader-completeness": Template(
         "Leader Completeness violated (Raft §5.4)",
         "committed {entry:entry} is missing from the log of {node}, the leader of term {term}",
         "{nodes[1]} had committed the entry before replying to {nodes[2]}, but {node} has "
-        "{other_entry:entry} in its place. Never discard entries that you have acknowledged, and "
-        "vote only for a candidate whose log is at least as up to date as your own.",
+        "{other_entry:entry} in its place.",
     ),
     "election-restriction": Template(
         cases={
@@ -66,18 +84,17 @@ TEMPLATES: dict[Code, Template] = {
                 "Election restriction violated (Raft §5.4.1)",
                 "{node} had {entry:entry}, but voted for {nodes[1]}, whose log ended at "
                 "{candidate_entry:entry}" + RESTARTED,
-                "Vote only for a log that is at least as up to date as your own: compare the terms "
-                "of the last entries, then the lengths.<{restarted} " + PERSIST_HINT + ">",
+                "Either {node} no longer had that entry, or it voted for a log that is less up to "
+                "date than its own. Logs compare by the terms of their last entries, then by "
+                "length.",
             ),
             "log-shrank": Template(
                 "Log entries lost (Raft §5.3)",
                 "{node} had {entry:entry}, but later campaigned with a log that ended at "
                 "{candidate_entry:entry}" + RESTARTED,
-                "{hint}",
+                "Either {node} no longer had that entry, or its request_vote misreported its last "
+                "entry.<{restarted} " + PERSIST_HINT + ">" + TRUNCATE_HINT,
             ),
-        },
-        extra=lambda fields: {
-            "hint": PERSIST_HINT if fields.details.get("restarted") else TRUNCATE_HINT
         },
     ),
     "commit-before-reply": Template(
@@ -92,8 +109,8 @@ TEMPLATES: dict[Code, Template] = {
                 "Reply before commit (Raft §5.4.2)",
                 "{node} reported success to {nodes[1]} for {entry:entry}, which was on a majority "
                 "but could still be overwritten by a later leader",
-                "Count replicas only for entries of the current term. Committing such an entry "
-                "also commits all earlier entries (Figure 8).",
+                "An entry from an earlier term is committed only once a majority has an entry of "
+                "the leader's own term (Figure 8).",
             ),
         },
     ),
@@ -102,21 +119,23 @@ TEMPLATES: dict[Code, Template] = {
         cases={
             "changed-term": case(
                 "{node} sent {entry:entry}, but later claimed that this entry has term {term}",
-                "prev_log_term must be the term of the entry at prev_log_index.",
+                "Either {node} changed its own log while it was leader, or one of the two messages "
+                "misreports the entry's index or term.",
             ),
             "different-predecessors": case(
                 "{nodes[0]} and {nodes[1]} both have {entry:entry}, but the preceding entry has "
                 "term {term} on {nodes[0]} and term {other_term} on {nodes[1]}",
-                "Reject append_entries unless your entry at prev_log_index has prev_log_term.",
+                "Logs that share an entry must be identical up to it. Either these logs are not, "
+                "or one of the two messages misreports an index or a term.",
             ),
         },
     ),
     "no-truncation": Template(
-        "Acknowledged entry discarded (Raft §5.3)",
+        "Acknowledged entry rejected (Raft §5.3)",
         "{node} acknowledged {entry:entry}, but then rejected an append_entries that named it as "
-        "the previous entry<{late}. In between, {node} received an append_entries with fewer "
-        "entries>",
-        TRUNCATE_HINT,
+        "the previous entry",
+        "Either {node} no longer had that entry, or it rejected an append_entries that matched its "
+        "log." + TRUNCATE_HINT,
     ),
     "read-index": Template(
         "Unsafe read (Raft §8)",
@@ -134,21 +153,20 @@ TEMPLATES: dict[Code, Template] = {
     "next-index-underflow": Template(
         "next_index fell below the start of the log",
         "{node} sent {nodes[1]} prev_log_index {index}, but the log starts at {start}",
-        "Several rejections may refer to the same entry. Derive next_index from the rejected "
-        "index instead of decrementing it for each rejection.",
+        "Never let next_index fall below the index of the first entry.",
     ),
     "missing-heartbeats": Template(
         "Missing heartbeats (Raft §5.2)",
         "{node}, the leader of term {term}, sent {nodes[1]} nothing for {silence:seconds} while "
         "sending {sent:,} messages to other nodes, and {nodes[1]} then started an election",
-        "Keep sending heartbeats to all followers, even while replicating entries to one of them.",
+        "Keep sending heartbeats to every follower.",
     ),
     "no-election": Template(
         "Long wait for an election",
         "for {wait:seconds}, {node} neither replied to a leader nor requested votes, although it "
         "received {received:,} messages",
-        "A follower should reset its election timer only when it receives append_entries from the "
-        "current leader or grants a vote (Figure 2).",
+        "A follower starts an election if, for one election timeout, it neither hears from the "
+        "current leader nor grants a vote (Figure 2).",
     ),
     # Coverage
     "raft-checked": Template(
