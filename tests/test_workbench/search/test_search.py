@@ -16,6 +16,7 @@ import pytest
 from support import ROOT
 from support.findings import find, saved_findings
 from support.terminal import ENVIRONMENT, runnable
+from workbench.search import sandbox
 from workbench.store.run_files import recorded_command
 
 DEADLINE_SECONDS = 120
@@ -25,6 +26,9 @@ STILL_RUNNING = "The test is still running."
 LAUNCHER = f"""
 import os, runpy, sys
 vars(os).pop("SCHED_IDLE", None)
+if os.path.exists("unconfined"):  # pretend to be a system that cannot confine trials
+    uname = os.uname_result(("Other", *os.uname()[1:]))
+    os.uname = lambda: uname
 sys.path[0] = {str(ROOT)!r}
 runpy.run_path({str(ROOT / "maelstrom")!r}, run_name="__main__")
 """
@@ -45,6 +49,13 @@ def generate(msg):
 node.main()
 """
 DUPLICATING_COUNTER = "(len(requests) + 1) // 2"
+# Appends its working directory to a fixed file, and ignores any error.
+LOG_START = """\
+try: print(os.getcwd(), file=open(os.path.dirname(__file__) + "/starts", "a"), flush=True)
+except OSError: pass
+"""
+
+needs_sandbox = pytest.mark.skipif(not sandbox.is_available(), reason="trials cannot be confined")
 
 Start = Callable[[Path, str], subprocess.Popen[str]]
 
@@ -130,6 +141,7 @@ def interrupt(process: subprocess.Popen[str]) -> str:
     return output
 
 
+@needs_sandbox
 def test_a_counterexample_is_printed_while_the_test_runs(tmp_path: Path, start: Start) -> None:
     node = id_node(tmp_path, counter=DUPLICATING_COUNTER)
     process = start(node, "-w unique-ids --node-count 3 --time-limit 1000 --rate 50")
@@ -215,3 +227,43 @@ def test_there_is_no_search_without_operations(tmp_path: Path, start: Start) -> 
     output = process.communicate()[0]
     assert "store/unique-ids" in output
     assert "counterexample" not in output
+
+
+@needs_sandbox
+def test_a_denial_stops_the_search_even_if_the_node_ignores_errors(
+    tmp_path: Path, start: Start
+) -> None:
+    node = id_node(tmp_path, counter=DUPLICATING_COUNTER, at_startup=LOG_START)
+    process = start(node, "-w unique-ids --node-count 1 --time-limit 1000")
+    output = read_until(process, f"tried to write {tmp_path / 'starts'}") + interrupt(process)
+    assert "counterexample" not in output
+    assert not any("trial-" in path.read_text() for path in tmp_path.glob("starts"))
+
+
+@needs_sandbox
+def test_a_trial_has_its_own_temporary_directory(tmp_path: Path, start: Start) -> None:
+    at_startup = "os.close(os.open(os.environ.get('TMPDIR', '/tmp'), os.O_TMPFILE | os.O_WRONLY))"
+    node = id_node(tmp_path, counter=DUPLICATING_COUNTER, at_startup=at_startup)
+    process = start(node, "-w unique-ids --node-count 1 --time-limit 1000")
+    assert "Found a counterexample" in read_until(process, STILL_RUNNING)
+
+
+def test_unconfined_trials_wait_for_the_end_of_the_test(tmp_path: Path, start: Start) -> None:
+    (tmp_path / "unconfined").touch()
+    node = id_node(tmp_path, at_startup=LOG_START, before_reply="os._exit(3)")
+    process = start(node, "-w unique-ids --node-count 1 --time-limit 1000")
+    process.communicate()
+    assert "trial-" not in (tmp_path / "starts").read_text()
+
+
+def test_an_explicit_search_runs_unconfined_and_keeps_the_verdict(
+    tmp_path: Path, start: Start
+) -> None:
+    """Only trials see duplicate ids, as if they shared a counter."""
+    counter = "0 if 'trial-' in os.getcwd() else len(requests)"
+    node = id_node(tmp_path, counter=counter, at_startup=LOG_START)
+    process = start(
+        node, "-w unique-ids --node-count 1 --simulate --time-limit 2 --strict --search 99"
+    )
+    assert "Found a counterexample" in process.communicate()[0]
+    assert process.returncode == 0

@@ -350,8 +350,8 @@ FLAGS = {  # grouped by their section in --help
             "--search",
             "how long to search for a counterexample after the test. The default is 15 after an "
             "invalid run and no search after a valid one; with --simulate, it is 10 and 5. "
-            "0 also disables the search that runs during the test; use it if your nodes write to "
-            "a fixed path, which the search's extra nodes would share",
+            "0 also disables the search that runs during the test. If your nodes use a fixed path "
+            "or port, the search stops; with this flag, it runs unconfined after the test",
             is_extension=True,
             type=non_negative,
             metavar="SECONDS",

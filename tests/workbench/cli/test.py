@@ -107,7 +107,8 @@ def _print_verdict(
     counterexample: Counterexample | None,
 ) -> int:
     """Prints the location of the results and Maelstrom's last line. Returns the exit status."""
-    is_valid = record.valid and not (counterexample and record.options.strict)
+    is_proven = counterexample and not counterexample.is_unconfined
+    is_valid = record.valid and not (is_proven and record.options.strict)
     status, colour, last_line = LAST_LINES[is_valid]
     if abort := record.metadata.abort:
         status, colour = flags.CRASH_STATUS, RED

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import tempfile
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -155,6 +156,7 @@ def _environment(data_dir: Path | None) -> dict[str, str]:
     # simulations deterministic, and an inherited data directory would be shared by all nodes.
     excluded = ("PYTHONHASHSEED", DATA_DIR_VARIABLE)
     env = {name: value for name, value in os.environ.items() if name not in excluded}
+    env["TMPDIR"] = tempfile.gettempdir()  # the default, except that each trial has its own
     if data_dir:
         data_dir.mkdir(parents=True)
         env[DATA_DIR_VARIABLE] = str(data_dir.absolute())

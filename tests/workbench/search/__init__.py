@@ -10,5 +10,6 @@ operations. It is *minimal* if it no longer fails when any one operation is remo
     generate   generates random trials
     shrink     the shrink passes
     trial      runs one trial, and classifies its failure
-    workers    processes, resource limits, and isolation between trials
+    workers    processes and resource limits
+    sandbox    keeps trials away from the original test's files and ports
 """

@@ -2,6 +2,8 @@
 
 The first counterexample is printed as soon as it is short enough to read. Shrinking continues in
 the background, and the smallest counterexample is printed with the verdict.
+
+Only confined trials may run before the original test has ended.
 """
 
 from __future__ import annotations
@@ -23,9 +25,10 @@ from workbench.model.record import Record
 from workbench.report import trace
 from workbench.report.console import Console
 from workbench.report.html import page
+from workbench.search import sandbox
 from workbench.search.engine import POLL_SECONDS, RERUNS, Request, Result, serve
 from workbench.search.trial import Counterexample, failure_of, truncated
-from workbench.search.workers import Background, shared_path_argument
+from workbench.search.workers import Background
 from workbench.store import run_files
 
 MIN_TEST_SECONDS = 10.0  # a shorter test would end before a concurrent search could find a bug
@@ -58,13 +61,13 @@ class Search:
         self._is_enabled = (
             run_files.wants_report() and options.search != 0 and has_random_operations
         )
-        if self._is_enabled and (path := shared_path_argument(options)):
-            self._disable(path)
+        self._is_confined = self._is_enabled and sandbox.is_available()
+        self._began_at = time.time()
 
     def before(self) -> None:
         """Starts the search ahead of a long real-time test, and waits briefly for a result."""
         options = self._original.options
-        if self._is_enabled and not options.simulate and options.time_limit >= MIN_TEST_SECONDS:
+        if self._is_confined and not options.simulate and options.time_limit >= MIN_TEST_SECONDS:
             head_start = min(MAX_HEAD_START_SECONDS, HEAD_START_FRACTION * options.time_limit)
             if self._request_short_trials(startup=None).poll(head_start):
                 self._receive_result()
@@ -101,11 +104,13 @@ class Search:
                 self._print_trace(original_trace)
             return None
         self._print(example)
+        if not self._is_confined:
+            console.print("Trials ran unconfined: any fixed file or port was shared between them.")
         if not self._result.is_minimal:
             console.print("Shrinking stopped early, so this counterexample may not be minimal.")
         with suppress(OSError):
             page.write(record.folder / run_files.COUNTEREXAMPLE_FOLDER)
-        return example
+        return example._replace(is_unconfined=not self._is_confined)
 
     def _finish(self, original_trace_length: int) -> None:
         """Looks for a counterexample if there is none yet, and shrinks it for a limited time."""
@@ -139,8 +144,12 @@ class Search:
         goal = "a smaller counterexample" if target else "a counterexample"
         console.print(f"Searching for {goal} for up to {seconds:g} s. Press Ctrl-C to skip.")
         console.flush()
-        self._send(Request(truncated(record), _startup_seconds(record) or 0.0, seconds, target))
+        request = Request(truncated(record), _startup_seconds(record) or 0.0, seconds, target)
+        self._send(request)
         self._receive_result()
+        if self._result.denial and self._is_enabled:  # --search: start again, unconfined
+            self._send(request)
+            self._receive_result()
         if self._is_enabled and self._result.trial_count and not self._result.counterexample:
             console.print(f"No counterexample found in {self._result.trial_count:,} trials.")
 
@@ -155,7 +164,8 @@ class Search:
         if not self._engine:
             # Keep the path short: nodes may create Unix sockets, whose path length is limited.
             folder = Path(tempfile.mkdtemp(prefix="trial-"))
-            self._engine = Background(partial(serve, folder), folder)
+            box = sandbox.Sandbox(folder, self._began_at) if self._is_confined else None
+            self._engine = Background(partial(serve, folder, box), folder)
         with suppress(ConnectionError):
             self._engine.pipe.send(request)
         return self._engine.pipe
@@ -168,9 +178,9 @@ class Search:
         except (EOFError, ConnectionError):  # the engine was killed
             self._stop_engine()
             return
+        folder = self._original.folder / run_files.COUNTEREXAMPLE_FOLDER
+        shutil.rmtree(folder, ignore_errors=True)
         if result.counterexample:
-            folder = self._original.folder / run_files.COUNTEREXAMPLE_FOLDER
-            shutil.rmtree(folder, ignore_errors=True)
             with suppress(OSError):  # the verdict must be printed even if the disk is full
                 shutil.copytree(result.counterexample.folder, folder)
             if not (self._printed or self._is_trace_readable):
@@ -178,8 +188,8 @@ class Search:
         self._result = result
         if result.is_final:
             self._stop_engine()
-        if result.shared_resource:
-            self._disable(result.shared_resource)
+        if result.denial:
+            self._on_denial(result.denial)
 
     def _stop_engine(self) -> None:
         if self._engine:
@@ -188,12 +198,14 @@ class Search:
 
     # Printing
 
-    def _disable(self, shared_resource: str) -> None:
-        self._is_enabled = False
-        text = f"not searching for counterexamples: concurrent trials would share {shared_resource}"
-        if "/" in shared_resource:
-            text += "; use {run} in a node argument to refer to each run's own directory"
-        self._console.info("workbench", text)
+    def _on_denial(self, denial: sandbox.Denial) -> None:
+        self._is_confined, self._is_enabled = False, bool(self._original.options.search)
+        self._printed = None
+        self._console.info(
+            "workbench",
+            f"the search stopped: a trial tried to {denial.action} {denial.target}, which is not "
+            "its own; --search SECONDS runs it unconfined, after the test",
+        )
 
     def _print_trace(self, lines: list[str]) -> None:
         if lines:

@@ -26,6 +26,7 @@ from workbench.model.options import Options
 from workbench.report.trace import MAX_LINES
 from workbench.search import workers
 from workbench.search.generate import as_trial, can_simulate_trials, generate
+from workbench.search.sandbox import Denial, Sandbox
 from workbench.search.shrink import Shrinker
 from workbench.search.trial import INVALID, Counterexample, Failure, run_trial
 from workbench.workloads import WORKLOADS
@@ -61,7 +62,7 @@ class Result(NamedTuple):
     trial_count: int = 0
     is_minimal: bool = False
     is_final: bool = False
-    shared_resource: str | None = None  # a file or port that made trials interfere with each other
+    denial: Denial | None = None  # why the sandbox stopped the search
 
 
 @dataclass
@@ -72,9 +73,9 @@ class Candidate:
     reruns: list[Counterexample | None] = field(default_factory=list)  # None if the rerun passed
 
 
-def serve(folder: Path, pipe: Connection) -> None:
+def serve(folder: Path, sandbox: Sandbox | None, pipe: Connection) -> None:
     """The main function of the search process: receives `Request`s, and sends `Result`s."""
-    for result in Engine(folder, pipe.recv()).run(pipe):
+    for result in Engine(folder, pipe.recv(), sandbox).run(pipe):
         pipe.send(result)
     pipe.recv()  # block until the parent kills this process and its running trials
 
@@ -90,8 +91,8 @@ class Engine:
        of the two becomes the result of the search.
     """
 
-    def __init__(self, folder: Path, request: Request) -> None:
-        self._folder = folder
+    def __init__(self, folder: Path, request: Request, sandbox: Sandbox | None = None) -> None:
+        self._folder, self._sandbox = folder, sandbox
         self._rng = Random(request.original.seed)
         self._target: Failure | None = None
         self._apply(request)
@@ -116,12 +117,12 @@ class Engine:
 
     def run(self, requests: Connection | None = None) -> Iterator[Result]:
         """Searches until it has a minimal counterexample that is short enough, or time runs out."""
-        throttle, detector = workers.Throttle(), workers.SharingDetector(self._folder)
-        running, reported, resource = self._running, None, None
+        throttle, sandbox = workers.Throttle(), self._sandbox
+        running, reported, denial = self._running, None, None
         # The disk may fill up, the user may delete the program, or a worker may be killed.
         with suppress(OSError, BrokenProcessPool):
-            pool = workers.pool(MAX_PARALLEL_TRIALS)
-            while time.monotonic() < self._deadline and not (resource := detector.poll()):
+            pool = (sandbox or workers).pool(MAX_PARALLEL_TRIALS)
+            while time.monotonic() < self._deadline:
                 if requests and requests.poll():
                     self._apply(requests.recv())
                 is_urgent = bool(self._rerun_queue)
@@ -133,15 +134,17 @@ class Engine:
                 timeout = 0 if self._rerun_queue else POLL_SECONDS
                 for future in wait(running, timeout, FIRST_COMPLETED).done:
                     self._on_trial_done(future.result(), running.pop(future))
+                if sandbox and (denial := sandbox.denial):
+                    break
                 if self._best and self._is_good_enough(self._best):
                     if self._is_minimal() and not self._is_rerunning():
                         break
                     if self._best is not reported:
                         reported = self._best
                         yield Result(reported, self._trial_count)
-        # If trials interfered with each other, their failures prove nothing.
-        example = None if resource else self._best or self._fallback()
-        yield Result(example, self._trial_count, self._is_minimal(), True, resource)
+        # After a denial, the nodes hang, so their failures prove nothing.
+        example = None if denial else self._best or self._fallback()
+        yield Result(example, self._trial_count, self._is_minimal(), True, denial)
 
     def _is_minimal(self) -> bool:
         return self._best is not None and len(self._best.ops) <= self._minimal_op_count

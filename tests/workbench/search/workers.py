@@ -1,7 +1,6 @@
-"""Runs many trials at once, without disturbing the original test or each other.
+"""Runs many trials at once, without starving the original test.
 
-Memory, load and open files are read from Linux's /proc. On systems without /proc, trials start at a
-fixed rate, and shared resources are detected only in the nodes' arguments.
+Memory and load are read from Linux's /proc. On systems without /proc, trials start at a fixed rate.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ import os
 import re
 import signal
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
 from multiprocessing import get_context
@@ -20,7 +19,6 @@ from pathlib import Path
 from weakref import finalize
 
 from workbench.clock import STOP_SIGNALS
-from workbench.model.options import Options
 from workbench.run.guard import Guard, guard, guards
 
 PROC = Path("/proc")
@@ -131,83 +129,3 @@ def _available_memory() -> int:
         if match := re.search(r"MemAvailable:\s*(\d+) kB", (PROC / "meminfo").read_text()):
             return int(match[1]) * 1024
     return 0
-
-
-# Shared resources. If the nodes of several trials use the same file or port, they interfere with
-# each other, and their failures prove nothing.
-
-MAX_SCANS = 5  # scanning /proc is slow, so only the first trials are checked
-SCAN_INTERVAL_SECONDS = 0.4
-TCP_LISTEN = "0A"  # a socket state in /proc/net/tcp
-FIRST_EPHEMERAL_PORT = 32768
-
-
-def shared_path_argument(options: Options) -> str | None:
-    """Returns a node argument that names the same path in every trial, if there is one."""
-    return next((arg for arg in options.args if "/" in arg and "{run}" not in arg), None)
-
-
-class SharingDetector:
-    """Inspects the open files of all nodes, which run in subdirectories of `folder`."""
-
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._scans = 0 if (PROC / "self/fd").is_dir() else MAX_SCANS
-        self._started_at = time.monotonic()
-        # Maps a file to the directory of the first trial seen writing it.
-        self._first_writer = dict[str, Path]()
-
-    def poll(self) -> str | None:
-        """Returns a fixed port that a node listens on, or a file that several trials write."""
-        due_at = self._started_at + self._scans * SCAN_INTERVAL_SECONDS
-        if self._scans == MAX_SCANS or time.monotonic() < due_at:
-            return None
-        self._scans += 1
-        ports = dict(_fixed_ports())
-        inherited = {target for _, target in _open_files(PROC / "self")}
-        for trial, fd, target in self._files_of_nodes():
-            if target in ports:
-                return f"port {ports[target]}"
-            is_external = target not in inherited and not Path(target).is_relative_to(self._folder)
-            is_written = is_external and _is_writable_file(fd)
-            if is_written and self._first_writer.setdefault(target, trial) != trial:
-                return target
-        return None
-
-    def _files_of_nodes(self) -> Iterator[tuple[Path, Path, str]]:
-        """Yields (trial directory, descriptor, target) for each file that a node has open."""
-        for process in filter(str.isdigit, os.listdir(PROC)):
-            with suppress(OSError):  # the process has exited, or belongs to another user
-                cwd = (PROC / process / "cwd").readlink()
-                if cwd.parent == self._folder:
-                    yield from ((cwd, fd, target) for fd, target in _open_files(PROC / process))
-
-
-def _open_files(process: Path) -> Iterator[tuple[Path, str]]:
-    """Yields each /proc/PID/fd/N with its target: a path, or a name such as "socket:[123]"."""
-    for fd in (process / "fd").iterdir():
-        with suppress(OSError):
-            yield fd, os.readlink(fd)
-
-
-def _is_writable_file(fd: Path) -> bool:
-    """Whether a descriptor refers to a regular file that still exists and is open for writing."""
-    with suppress(OSError):
-        target = fd.readlink()
-        info = (fd.parent.with_name("fdinfo") / fd.name).read_text()
-        flags = re.search(r"flags:\s*(\d+)", info)
-        if flags and target.is_absolute() and target.is_file():
-            return bool(int(flags[1], 8) & (os.O_WRONLY | os.O_RDWR))
-    return False
-
-
-def _fixed_ports() -> Iterator[tuple[str, int]]:
-    """Yields ("socket:[INODE]", port) for each socket that listens on a non-ephemeral port."""
-    for table in "tcp", "tcp6":
-        with suppress(OSError):
-            for line in (PROC / "net" / table).read_text().splitlines()[1:]:
-                fields = line.split()
-                address, state, inode = fields[1], fields[3], fields[9]
-                port = int(address.rpartition(":")[2], 16)
-                if state == TCP_LISTEN and port < FIRST_EPHEMERAL_PORT:
-                    yield f"socket:[{inode}]", port
