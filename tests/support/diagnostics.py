@@ -82,6 +82,10 @@ FINDINGS = [
         allows_rw=True,
     ),
     example("no-election", wait=6 * SECOND, received=120),
+    example("commit-stalled", entry=(6, 134), holders=["n0", "n2"], commit=130, delay=4 * SECOND),
+    example("elections-failed", case="split", terms=14, first=1, last=14),
+    example("elections-failed", case="denied", terms=14, first=1, last=14),
+    example("elections-failed", case="granted", terms=14, first=1, last=14, granted=9),
     protocol.validate(protocol.message("c1", src="n1"), "n1"),
     bad_reply("wrong-type", "init", '{"type": "ok"}', expected_type="init_ok", expected=INIT_OK),
     bad_reply("missing-field", "read", '{"Value": 1}', field="value", spelling="Value"),
@@ -190,6 +194,9 @@ def examples() -> Iterator[tuple[Finding, Record]]:
     for *_, exchange in [*raft_messages.VIOLATIONS, *raft_messages.AMBIGUITIES]:
         record = raft_messages.recorded(*exchange)
         yield [*raft.check(record)][-1], record
+    record = record_of(anomalies.history(anomalies.WROTE_1), has_clients=True)
+    outage = example("stopped-serving", failures=350, fault_free=19 * SECOND, longest=7 * SECOND)
+    yield replace(outage, events=[1]), record
     journal = Journal(Envelope(id, "c1", "n0", 0, "", body) for id, body in enumerate(BODIES))
     for finding in [*(protocol.validate(line) for line, *_ in protocol.LINES), *FINDINGS]:
         yield finding, Record(OPTIONS, Path(), journal=journal)

@@ -148,6 +148,23 @@ VIOLATIONS: list[tuple[Code, dict[str, Any], list[Message]]] = [
         ],
     ),
     (
+        "term-decreased",
+        {"nodes": ["n2"], "term": 2, "later_term": 1},
+        [*FIRST_TERM, campaign("n2", 2, (1, 2), "n0"), RESTART, *FIRST_TERM[2:]],
+    ),
+    (
+        "term-decreased",
+        {"nodes": ["n2"], "term": 3, "later_term": 2},
+        [  # only rejections show the term, and the first proves that they carry the node's own
+            campaign("n2", 3, dest="n0"),
+            campaign("n1", 1),
+            vote("n2", "n1", 3, vote_granted=False),
+            RESTART,
+            campaign("n1", 2),
+            vote("n2", "n1", 2, vote_granted=False),
+        ],
+    ),
+    (
         "election-safety",
         {"nodes": ["n1", "n0"], "term": 1},
         [

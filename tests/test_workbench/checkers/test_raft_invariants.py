@@ -36,7 +36,9 @@ from support.raft_messages import (
 from support.simulated import simulate
 from support.terminal import runnable
 from workbench.checkers.raft import check, progress
+from workbench.model.edn import Keyword
 from workbench.model.finding import Code, Finding, RaftSafetyCode
+from workbench.model.history import Op
 from workbench.model.journal import Envelope
 from workbench.model.record import Record
 from workbench.run.runner import check_run
@@ -171,6 +173,18 @@ LEGAL_EXCHANGES = {
         campaign("n0", 1),
         vote("n2", "n0", 1),
         vote("n1", "n2", 1),
+    ],
+    "threads print their messages out of order": [campaign("n2", 2), campaign("n2", 1)],
+    "a restarted node rejects a request with that request's term": [
+        campaign("n2", 2, dest="n0"),
+        RESTART,
+        campaign("n1", 1),
+        vote("n2", "n1", 1, vote_granted=False),
+    ],
+    "a restarted node campaigns in a term below that of its pre-vote": [
+        ("n2", "n0", {"type": "pre_vote", "term": 2}),
+        RESTART,
+        campaign("n2", 1, dest="n0"),
     ],
     "a vote from an earlier term is delayed": [
         campaign("n1", 1),
@@ -393,6 +407,15 @@ LEGAL_EXCHANGES = {
 @pytest.mark.parametrize("name", LEGAL_EXCHANGES)
 def test_correct_raft_has_no_false_positives(name: str) -> None:
     assert not warnings(check(recorded(*LEGAL_EXCHANGES[name])))
+
+
+@pytest.mark.parametrize(("damaged", "expected"), [("n2", []), ("n1", ["term-decreased"])])
+def test_a_node_with_damaged_files_may_lose_its_term(damaged: str, expected: list[Code]) -> None:
+    run = recorded(campaign("n2", 2, dest="n0"), RESTART, campaign("n2", 1, dest="n0"))
+    run.history.insert(
+        0, Op("nemesis", "info", "start-corrupt", {damaged: Keyword("killed")}, 1, 0)
+    )
+    assert codes(warnings(check(run))) == expected
 
 
 def test_a_leader_may_wait_for_a_delayed_acknowledgement() -> None:

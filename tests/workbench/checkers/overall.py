@@ -13,15 +13,24 @@ from __future__ import annotations
 
 import struct
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
+from workbench.clock import MILLISECOND, SECOND
 from workbench.model.edn import Keyword, keyed
 from workbench.model.finding import Code, Finding
-from workbench.model.history import Op, client_events, show
+from workbench.model.history import Op, client_events, fault_free_periods, is_served, show
 from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Record
-from workbench.model.verdict import UNKNOWN, VALID, Results, Verdict, combine_validity, reason
+from workbench.model.verdict import (
+    UNKNOWN,
+    VALID,
+    Results,
+    Verdict,
+    combine_validity,
+    reason,
+    warning,
+)
 
 # These anomalies are discarded if the run stopped before its final reads, because the data that
 # seems to be missing might still have appeared.
@@ -33,6 +42,11 @@ NEEDS_FINAL_READS: set[Code] = {
     "wrong-final-count",
 }
 STATS, AVAILABILITY, WORKLOAD = map(Keyword, ("stats", "availability", "workload"))
+# An outage is reported if its (longest, total) fault-free time reaches one of these pairs. A
+# correct cluster can waste one short period, for example on a split vote, but not several.
+MIN_FAULT_FREE = (10 * SECOND, 10 * SECOND), (5 * SECOND, 15 * SECOND)
+RECOVERY_DELAYS = 20  # each fault-free period counts only after this many times --latency
+MIN_OUTAGE_OPERATIONS = 3
 
 
 def qualify(verdict: Verdict, completions: Sequence[Op], lacks_final_reads: bool) -> Verdict:
@@ -79,6 +93,31 @@ def run_verdict(
     valid = combine_validity(part[VALID] for part in parts.values())
     parts[VALID] = UNKNOWN if valid is None else valid
     return Verdict(valid, parts, verdict.findings, verdict.files)
+
+
+def final_outage(record: Record) -> Iterator[Finding]:
+    """Yields a warning if the cluster served operations, but then stopped for the rest of the run.
+
+    A fault excuses any outage, and so does the time that a correct cluster needs to recover.
+    """
+    last = next(filter(is_served, reversed(record.history)), None)
+    if not last or record.options.may_reject_everything:
+        return
+    starts = [op.time for op in record.history[last.index :] if op.type == "invoke"]
+    periods = fault_free_periods(record.history, last.time, max(starts, default=0))
+    allowance = RECOVERY_DELAYS * record.options.latency * MILLISECOND
+    lengths = [max(0, len(period) - allowance) for period in periods]
+    failures = sum(start in period for start in starts for period in periods)
+    if failures >= MIN_OUTAGE_OPERATIONS and any(
+        max(lengths) >= longest and sum(lengths) >= total for longest, total in MIN_FAULT_FREE
+    ):
+        yield warning(
+            "stopped-serving",
+            last,
+            failures=failures,
+            fault_free=sum(map(len, periods)),
+            longest=max(map(len, periods)) if len(periods) > 1 else None,
+        )
 
 
 def _tolerate_rejections(parts: Results, events: Sequence[Op]) -> None:

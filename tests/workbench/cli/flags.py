@@ -298,7 +298,8 @@ FLAGS = {  # grouped by their section in --help
         ),
         Flag(
             "--strict",
-            "treat warnings as failures, for example malformed replies that Maelstrom tolerates",
+            "treat warnings as failures, for example malformed replies that Maelstrom tolerates, "
+            "or a cluster that has stopped serving",
             is_extension=True,
             action="store_true",
         ),

@@ -59,6 +59,7 @@ RaftSafetyCode = Literal[
     "election-safety",
     "vote-once",
     "vote-persisted",
+    "term-decreased",
     "majority-vote",
     "log-matching",
     "no-truncation",
@@ -69,6 +70,8 @@ RaftSafetyCode = Literal[
 ]
 RaftCode = Literal[
     RaftSafetyCode,
+    "commit-stalled",
+    "elections-failed",
     "missing-heartbeats",
     "next-index-underflow",
     "no-backtracking",
@@ -121,6 +124,7 @@ RunCode = Literal[
     "stalled-handler",
     "stdin-unread",
     "stdout-stuck",
+    "stopped-serving",
     "strict-mode",
     "unanswered-request",
     "unsupported-request",

@@ -117,6 +117,11 @@ def outcome(completion: Op | Operation) -> str:
     return "rejected" if is_rejected else "unavailable"
 
 
+def is_served(event: Op) -> bool:
+    """Whether an event completes an operation that was ok or rejected."""
+    return event.type != "invoke" and outcome(event) in ("ok", "rejected")
+
+
 def error_code(error: Any) -> str | int | None:
     """Returns an error's name or number, such as 22 for `[22 "text"]`, or "" if unrecognized."""
     if isinstance(error, list | tuple) and error:
@@ -243,6 +248,18 @@ def to_map(op: Op) -> dict[Keyword, Any]:
     )
     error = {} if op.error is None else {Keyword("error"): op.error}
     return entries | (op.extras or {}) | error
+
+
+def fault_free_periods(events: Iterable[Op], start: int, end: int) -> list[range]:
+    """Returns the periods between `start` and `end` (ns) in which no fault was active."""
+    periods, active = list[range](), set[str]()
+    for op in (op for op in events if op.process == "nemesis"):
+        if not active:
+            periods.append(range(start, min(op.time, end)))
+        action, _, fault = op.f.partition("-")
+        active = active | {fault} if action == "start" else active - {fault}
+        start = max(start, op.time)
+    return [*filter(None, periods if active else [*periods, range(start, end)])]
 
 
 def node_faults(events: Iterable[Op]) -> Iterator[tuple[int, str, str]]:

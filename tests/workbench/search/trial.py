@@ -57,7 +57,9 @@ def failure_of(record: Record) -> Failure | None:
     if violation := record.metadata.violation:
         # The program may hard-code the id of a node that the trial's smaller cluster lacks.
         is_excused = record.options.trial and violation.code == "unknown-destination"
-        return None if is_excused else Failure(violation.code)
+        return (
+            None if is_excused or violation.code == "stopped-serving" else Failure(violation.code)
+        )
     if abort := record.metadata.abort:
         errors = ERROR_NAME.findall(abort.details.get("error") or abort.details.get("output", ""))
         return Failure(abort.code, errors) if abort.code in NODE_ABORTS else None
@@ -68,14 +70,14 @@ def failure_of(record: Record) -> Failure | None:
 
 
 def strict_failure_of(record: Record) -> Failure | None:
-    """Like `failure_of`, but also counts any abort, an unknown verdict, and a logged traceback.
+    """Like `failure_of`, but also counts an outage, any abort, an unknown verdict, and a traceback.
 
     These outcomes do not prove that the nodes are incorrect, but a soak test treats them as errors.
     """
     if failure := failure_of(record):
         return failure
-    if record.metadata.abort:
-        return Failure(record.metadata.abort.code)
+    if finding := record.metadata.violation or record.metadata.abort:
+        return Failure(finding.code)
     has_ok = any(op.type == "ok" for op in client_events(record.history))
     if record.valid is None and has_ok and record.anomalies != [EMPTY_GRAPH]:
         return Failure("unknown-verdict")

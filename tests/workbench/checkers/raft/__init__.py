@@ -2,10 +2,11 @@
 
     messages      the RPCs of Figure 2
     parser        recognizes these RPCs in the journal, whatever their names
-    elections     one vote and one leader per term, elected by a majority (§5.2)
+    elections     one vote and one leader per term, elected by a majority (§5.2);
+                  terms that survive a restart
     replication   Log Matching, the election restriction, and commitment (§5.3, §5.4)
     reads         a read must be able to observe every completed write (§8)
-    progress      liveness: backtracking, heartbeats and election timeouts
+    progress      liveness: elections, backtracking, commitment, heartbeats and election timeouts
 
 The checker sees messages, not the nodes' state. To avoid false positives, it follows three rules:
 
@@ -23,9 +24,9 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import get_args
 
 from workbench.checkers.raft import progress
-from workbench.checkers.raft.elections import Elections, Knowledge
-from workbench.checkers.raft.messages import Message
-from workbench.checkers.raft.parser import parse
+from workbench.checkers.raft.elections import Elections, Knowledge, decreased_terms
+from workbench.checkers.raft.messages import AppendEntries, Message
+from workbench.checkers.raft.parser import EVERYTHING, parse
 from workbench.checkers.raft.reads import Reads
 from workbench.checkers.raft.replication import Commits, FollowerLogs, LeaderLogs
 from workbench.model.finding import Finding, RaftSafetyCode
@@ -37,8 +38,8 @@ def check(record: Record, checks_reads: bool = True) -> Iterator[Finding]:
 
     Yields a warning for the first violation only, because later violations may be its consequences.
     If there is no violation, yields a note that lists the invariants that were checked. Further
-    notes report skipped invariants and unusually late elections. Yields nothing if the nodes do not
-    implement Raft.
+    findings report skipped invariants, and late or failed elections. Yields nothing if the nodes do
+    not implement Raft.
 
     Pass `checks_reads=False` if the workload does not require linearizable reads.
     """
@@ -48,18 +49,34 @@ def check(record: Record, checks_reads: bool = True) -> Iterator[Finding]:
     skipped = {code for note in ambiguities for code in note.details["skipped"]}
     if not checks_reads:
         skipped.add("read-index")
+    if not any(isinstance(message, AppendEntries) for message in messages):
+        # The nodes may replicate by other means, so check only what their votes show.
+        skipped |= {*EVERYTHING} - {
+            "vote-once",
+            "vote-persisted",
+            "term-decreased",
+            "elections-failed",
+        }
     violations, checked = _check_safety(record, messages, skipped)
-    violations += [
-        each for each in progress.violations(record, messages) if each.code not in skipped
+    others = [
+        each
+        for scan in (
+            decreased_terms,
+            progress.violations,
+            progress.failed_elections,
+            progress.long_wait,
+        )
+        for each in scan(record, messages)
+        if each.code not in skipped
     ]
+    violations += [each for each in others if each.severity == "warning"]
     if violations:
         yield min(violations, key=lambda finding: finding.time or 0)
     elif checked:
         until = messages[-1].time if len(messages) < record.journal.count else None
         yield Finding("raft-checked", "note", details={"checked": checked, "until": until})
     yield from ambiguities
-    if "no-election" not in skipped:
-        yield from progress.long_wait(record, messages)
+    yield from (each for each in others if each.severity != "warning")
 
 
 def _check_safety(

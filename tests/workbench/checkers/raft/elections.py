@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from workbench.checkers.raft.messages import (
@@ -154,3 +154,55 @@ class Elections:
             )
         elif len(votes) == majority:  # the leader must have counted its own vote
             yield from self._check_single_vote(append, leader)
+
+
+def decreased_terms(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
+    """A node's term must survive a restart (Figure 2), unless the nemesis damages its files.
+
+    Without a restart, a lower term proves nothing: threads may print their messages out of order,
+    and a node may retry an old request.
+    """
+    corruptions = (op for op in reversed(record.history) if op.f == "start-corrupt")
+    first_damaged_at = {node: time for time, node, _ in node_faults(corruptions)}
+    knowledge = Knowledge(record)
+    highest: dict[str, Message] = {}  # each node's first message of its highest term
+    for message in _with_own_term(messages):
+        node, earlier = message.src, highest.get(message.src)
+        if not earlier or message.term > earlier.term:
+            highest[node] = message
+        elif (
+            message.term < earlier.term
+            and message.time < first_damaged_at.get(node, math.inf)
+            and knowledge.restarted_between(earlier, message)
+        ):
+            yield violation(
+                "term-decreased",
+                [node],
+                [earlier, message],
+                term=earlier.term,
+                later_term=message.term,
+            )
+
+
+def _with_own_term(messages: Sequence[Message]) -> list[Message]:
+    """Returns the messages that carry their sender's current term.
+
+    Some implementations reject a request with that request's term, so rejections count only if some
+    reply of their type has a higher term than its request.
+    """
+    types = {RequestVote, AppendEntries} | {
+        type(reply)
+        for reply in messages
+        if isinstance(reply.request, RequestVote | AppendEntries)
+        and reply.term > reply.request.term
+    }
+    return [
+        message
+        for message in messages
+        if message.term > 0  # the default for a message without a term
+        and (
+            type(message) in types
+            or message.fields["success"]
+            or message.fields.get("vote_granted")
+        )
+    ]

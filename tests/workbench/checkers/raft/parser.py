@@ -46,6 +46,7 @@ FIELDS: dict[str, tuple[type, str]] = {
     "prev_log_index": (int, PREV + INDEX + "?"),
     "prev_log_term": (int, PREV + "term"),
     "entries": (list, "(log|new)?entries|logs?|suffix"),
+    "leader_commit": (object, f"(last)?commit(ted)?(log)?{INDEX}?"),
     "success": (bool, "(is)?suc+es+(ful)?|succeeded|ok|accept(ed)?"),
     "type": (str, "(msg|message|rpc)?(type|kind)"),
     # Fields that can neither mark a pre-vote nor identify a Raft group
@@ -73,12 +74,18 @@ DEFAULTS: dict[str, Any] = {
     "success": False,
 }
 
-VOTING = "vote-once", "vote-persisted", "majority-vote"
+VOTING = "vote-once", "vote-persisted", "majority-vote", "elections-failed"
 LOGS = "log-matching", "election-restriction", "leader-completeness", "no-truncation"
 TIMERS = "missing-heartbeats", "no-election"
 BACKTRACKING = "no-backtracking", "next-index-underflow"
-CAMPAIGNS = (*VOTING, "election-restriction", *TIMERS)
-EVERYTHING = (*get_args(RaftSafetyCode), *TIMERS, *BACKTRACKING)
+CAMPAIGNS = (*VOTING, "term-decreased", "election-restriction", *TIMERS)
+EVERYTHING = (
+    *get_args(RaftSafetyCode),
+    *TIMERS,
+    *BACKTRACKING,
+    "elections-failed",
+    "commit-stalled",
+)
 # The fields of each RPC message, and the checks that need them
 REQUIRED: list[tuple[type[Message], str, tuple[str, ...]]] = [
     (RequestVote, "term", EVERYTHING),
@@ -97,7 +104,7 @@ def parse(record: Record) -> tuple[list[Message], list[Finding]]:
     """Returns a run's messages up to the first gap in the journal, and a note per ambiguity.
 
     A note's "skipped" detail lists the codes of the checks that the ambiguity disables. Returns two
-    empty lists unless the nodes sent both RequestVote and AppendEntries.
+    empty lists unless the nodes sent RequestVote, and either AppendEntries or a vote with a term.
     """
     if not any(RAFT_TEXT.search(envelope.body) for envelope in record.between_servers):
         return [], []
@@ -108,7 +115,11 @@ def parse(record: Record) -> tuple[list[Message], list[Finding]]:
             break
         normalized.append(_normalize(envelope) if is_internal else Message(envelope))
     messages = _classify(normalized)
-    if not {RequestVote, AppendEntries} <= {*map(type, messages)}:
+    # Other protocols vote too, such as two-phase commit, but not in terms.
+    types = {
+        type(each) for each in messages if type(each) is not VoteResult or each.fields.get("term")
+    }
+    if RequestVote not in types or types.isdisjoint([AppendEntries, VoteResult]):
         return [], []
     notes = [*_missing_fields(messages), *_ambiguous_messages(messages, record)]
     messages = [*map(_complete, messages)]
@@ -263,9 +274,9 @@ def _missing_fields(messages: Sequence[Message]) -> Iterator[Finding]:
     skipped = set[str]()
     for cls, field, checks in REQUIRED:
         group = [message for message in messages if type(message) is cls]
-        if not any(field in message.fields for message in group) and not skipped >= {*checks}:
-            request = RequestVote if cls in (RequestVote, VoteResult) else AppendEntries
-            example = next(message for message in messages if type(message) is request)
+        request = RequestVote if cls in (RequestVote, VoteResult) else AppendEntries
+        example = next((message for message in messages if type(message) is request), None)
+        if example and not any(field in each.fields for each in group) and not skipped >= {*checks}:
             case = "missing-field" if cls is request else "missing-reply-field"
             yield _note(case, example, checks, field=field)
             skipped.update(checks)
@@ -290,7 +301,7 @@ def _ambiguous_messages(messages: Sequence[Message], record: Record) -> Iterator
     for rpc in [*votes, *appends]:
         contacts[rpc.src] |= {rpc.src, rpc.dest}
     if any(a.isdisjoint(b) for a, b in combinations(contacts.values(), 2)):
-        yield _note("disjoint-groups", appends[0], EVERYTHING)
+        yield _note("disjoint-groups", votes[0], EVERYTHING)
         return
     replication = [append for append in appends if "heartbeat" not in append.fields["type"]]
     for group, checks in (replication, EVERYTHING), (votes, CAMPAIGNS):

@@ -7,17 +7,19 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
+from workbench.checkers.overall import final_outage
 from workbench.checkers.raft.messages import (
     AppendEntries,
     AppendResult,
     Message,
     Opaque,
     RequestVote,
+    VoteResult,
     violation,
 )
 from workbench.clock import SECOND
 from workbench.model.finding import Finding
-from workbench.model.history import node_faults
+from workbench.model.history import fault_free_periods, is_served, node_faults
 from workbench.model.record import Record
 
 MIN_OCCURRENCES = 10  # fewer occurrences could be a coincidence
@@ -25,12 +27,15 @@ MAX_ELECTION_TIMEOUT = 5 * SECOND  # longer than any timeout in the tutorial
 # If a leader sent no AppendEntries to any node for this fraction of the time that a follower
 # waited, the leader's process may have stalled.
 MAX_STALL_FRACTION = 1 / 4
+MIN_FAILED_TERMS = 4
+MIN_COMMIT_DELAY = 3 * SECOND  # without a fault; a correct leader commits on the acknowledgement
 
 
 def violations(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
     """Yields a warning for each liveness bug that the messages prove."""
     yield from _check_backtracking(messages)
     yield from _check_next_index(messages)
+    yield from _check_commit_index(record, messages)
     if not any(node_faults(record.history)):  # a killed or paused leader cannot send heartbeats
         yield from _check_heartbeats(messages)
 
@@ -80,6 +85,58 @@ def _check_next_index(messages: Sequence[Message]) -> Iterator[Finding]:
             yield violation("next-index-underflow", nodes, [append], index=index, start=start)
 
 
+def _check_commit_index(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
+    """A leader must commit an entry of its own term once a majority has it (§5.3, §5.4.2).
+
+    Reports only a permanent stall: no leader announces the commit, and no later write succeeds.
+    """
+    appends = [
+        message
+        for message in messages
+        if isinstance(message, AppendEntries) and type(message.fields.get("leader_commit")) is int
+    ]
+    commit = max((append.fields["leader_commit"] for append in appends), default=math.inf)
+    last_appends = {append.term: append for append in appends}
+    written_at = max(
+        (op.time for op in record.history if op.type == "ok" and op.f != "read"), default=0
+    )
+    acked = defaultdict[int, dict[str, int]](
+        dict
+    )  # each follower's first uncommitted index, by term
+    for ack, index in _acks_of_own_term(messages):
+        indices, received_at = acked[ack.term], ack.envelope.received_at[0]
+        # The margin allows for a commit index that counts from another origin than prev_log_index.
+        if index > commit + 1 and ack.time > written_at and ack.src not in indices:
+            indices[ack.src], last = index, last_appends.get(ack.term, ack)
+            periods = fault_free_periods(record.history, received_at, last.time)
+            has_majority = len(indices) == record.options.node_count // 2  # with the leader
+            if has_majority and any(len(period) >= MIN_COMMIT_DELAY for period in periods):
+                yield violation(
+                    "commit-stalled",
+                    [ack.dest],
+                    [ack, last],
+                    entry=(ack.term, min(indices.values())),
+                    holders=sorted([ack.dest, *indices]),
+                    commit=last.fields["leader_commit"],
+                    delay=last.time - received_at,
+                )
+
+
+def _acks_of_own_term(messages: Sequence[Message]) -> list[tuple[AppendResult, int]]:
+    """Returns the acknowledgements of entries of the leader's term, with the last entry's index.
+
+    They are in order of arrival. Heartbeats do not count: some followers accept them unchecked.
+    """
+    acks = [
+        (ack, append.last_index)
+        for ack in messages
+        if isinstance(ack, AppendResult) and ack.success and ack.envelope.received_at
+        if (append := ack.append) and append.entries
+        if append.terms.get(append.last_index) == ack.term
+    ]
+    return sorted(acks, key=lambda each: each[0].envelope.received_at[0])
+
+
 def _check_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
     """A leader must send heartbeats to every follower to prevent elections (§5.2)."""
     latest = dict[tuple[str, str], Message]()  # by (src, dest)
@@ -117,6 +174,38 @@ def _check_silence(append: Message, campaign: Message, times: list[int]) -> Iter
             silence=silence,
             sent=len(later),
         )
+
+
+def failed_elections(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
+    """Explains a cluster that does not serve, if its run ends with terms that have no leader."""
+    is_serving = any(map(is_served, record.history)) and not any(final_outage(record))
+    if is_serving or record.options.may_reject_everything or len(messages) < record.journal.count:
+        return
+    start = max((each.time for each in messages if _may_be_from_leader(each)), default=0)
+    periods = fault_free_periods(record.history, start, messages[-1].time)
+    campaigns = [each for each in messages if isinstance(each, RequestVote) and each.time > start]
+    terms = {each.term for each in campaigns if any(each.time in period for period in periods)}
+    votes = [each for each in messages if isinstance(each, VoteResult) and each.term in terms]
+    if len(terms) >= MIN_FAILED_TERMS and votes:
+        is_split = {(each.term, each.src) for each in votes} <= {
+            (each.term, each.src) for each in campaigns
+        }
+        granted = sum(vote.granted for vote in votes)
+        yield Finding(
+            "elections-failed",
+            "cause",
+            details={
+                "case": "granted" if granted else "split" if is_split else "denied",
+                "terms": len(terms),
+                "first": min(terms),
+                "last": max(terms),
+                "granted": granted,
+            },
+        )
+
+
+def _may_be_from_leader(message: Message) -> bool:
+    return isinstance(message, AppendEntries | Opaque) and "vote" not in message.fields["type"]
 
 
 def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:

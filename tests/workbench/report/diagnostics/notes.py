@@ -83,6 +83,12 @@ TEMPLATES: dict[Code, Template] = {
         "Increase --time-limit, so that the test also has periods in which a majority is "
         "connected.",
     ),
+    "stopped-serving": Template(
+        "The cluster stopped serving",
+        "the last operation served was {ops[0]}. After that, no fault was active for "
+        "{fault_free:seconds}< (up to {longest:seconds} at a time)>, and none of the {failures:,} "
+        "operations begun in that time succeeded",
+    ),
     "low-availability": Template(
         "Only {ok_fraction:.1%} of operations succeeded, which is below --availability",
         "{listed}",

@@ -12,6 +12,7 @@ TRUNCATE_HINT = (
 )
 RENAME_HINT = 'If that field has another name, rename it to "{field}".'
 RESTARTED = "<{restarted}, with a restart in between>"
+FAILED_TERMS = "in {terms:,} terms between {first} and {last}, "
 INVARIANT_NAMES = {
     "election-safety": "Election Safety",
     "vote-once": "one vote per term",
@@ -124,7 +125,42 @@ TEMPLATES: dict[Code, Template] = {
         "that {nodes[1]} had already acknowledged",
         "Before answering a read, confirm leadership with a majority, or put reads in the log.",
     ),
+    "term-decreased": Template(
+        "Term decreased after a restart (Raft §5.1)",
+        "{node} sent term {term}, restarted, and then sent term {later_term}",
+        "Write the term to disk before sending any message that carries it, including "
+        "request_vote, and read it back on startup (Figure 2).",
+    ),
     # Progress
+    "commit-stalled": Template(
+        "The commit index is stuck (Raft §5.3)",
+        "{node} knew that {entry:entry}, its own term, was on a majority ({holders:and}), but "
+        "{delay:seconds} later it still sent commit index {commit}",
+        "Commit the highest entry of the current term that a majority has acknowledged. That also "
+        "commits all earlier entries, whatever their terms (§5.4.2).",
+    ),
+    "elections-failed": Template(
+        "No election succeeded (Raft §5.2)",
+        cases={
+            "split": case(
+                FAILED_TERMS + "no vote was granted, because every node that replied was itself a "
+                "candidate in that term",
+                "Choose a new random election timeout for each election, from a range that is much "
+                "wider than the latency.",
+            ),
+            "denied": case(
+                FAILED_TERMS + "no vote was granted",
+                "On seeing a higher term, a node must forget its vote. It then grants the first "
+                "request whose log is at least as up to date as its own.",
+            ),
+            "granted": Template(
+                "No leader emerged (Raft §5.2)",
+                FAILED_TERMS + "no node sent append_entries (votes granted: {granted:,})",
+                "A candidate wins with the votes of a majority, including its own, if they arrive "
+                "before its next election. It must then send heartbeats at once.",
+            ),
+        },
+    ),
     "no-backtracking": Template(
         "Replication is stuck (Raft §5.3)",
         "{node} made {attempts} attempts to send {nodes[1]} the entries after index {entry}, and "
