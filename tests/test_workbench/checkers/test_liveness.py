@@ -20,6 +20,7 @@ from workbench.checkers.raft import progress
 from workbench.clock import SECOND
 from workbench.model.history import Op
 from workbench.model.record import Record
+from workbench.report.summary import count_warnings
 from workbench.search.trial import failure_of, strict_failure_of
 
 STOPS_AFTER_ONE_ID = """
@@ -58,6 +59,9 @@ OUTAGES = {
     "ends inside a fault": (outage(60, [("pause", 3, 60)]), None),
     "began long before the last fault": (outage(60, [("pause", 12, 60)]), 12),
     "overlapping faults": (outage(60, [("pause", 1, 58), ("kill", 2, 3)]), None),
+    "duplicates": (outage(10, [("duplicate", 0, 10)]), 10),
+    "a partition of one node": (outage(10, [("partition", 0, 10)], node_count=1), 10),
+    "a partition": (outage(10, [("partition", 0, 10)], node_count=3), None),
     "several periods": (outage(30, [("kill", 6, 12), ("kill", 18, 26)]), 16),
     "only short periods": (outage(60, [("kill", at, at + 1) for at in range(0, 60, 5)]), None),
 }
@@ -75,8 +79,16 @@ def test_an_outage_fails_only_a_strict_test(flag: str, tmp_path: Path) -> None:
     run = simulate(tmp_path, STOPS_AFTER_ONE_ID.format(1), f"-w unique-ids --time-limit 12 {flag}")
     find(findings(run), "stopped-serving", events=[1])
     assert run.valid == (not flag)
+    assert flag or count_warnings(findings(run)) == "1 outage"
     assert not failure_of(run)  # no trial could reproduce it
     assert bool(strict_failure_of(run)) == bool(flag)
+
+
+def test_an_assign_does_not_end_an_outage() -> None:
+    """Kafka's final assign succeeds without a request."""
+    run = outage(10, [])
+    run.history.append(Op(0, "ok", "assign", None, 11 * SECOND, len(run.history)))
+    assert [*final_outage(run)]
 
 
 def test_an_outage_does_not_hide_an_anomaly(tmp_path: Path) -> None:

@@ -40,10 +40,12 @@ ALLOWED = "NoneType"
     ("statement", "outcome"),
     [
         ("open('state', 'w')", "write"),
-        ("os.symlink('../state', 'own/link'); open('own/link', 'w')", "write"),
-        ("open('own/new', 'w'); os.replace('own/new', 'state')", "write"),
+        ("os.symlink('../../state', 'own/1/link'); open('own/1/link', 'w')", "write"),
+        ("open('own/1/new', 'w'); os.replace('own/1/new', 'state')", "write"),
         ("open('/dev/shm/state', 'w')", "write"),
+        ("open('own/1/../state', 'w')", "write"),
         ("os.mkdir('new')", "mkdir"),
+        ("os.mkdir('lock')", "mkdir"),
         ("open('state')", "read"),
         ("fcntl.flock(os.open('.', os.O_RDONLY), fcntl.LOCK_EX)", "lock"),
         ("socket.socket(type=socket.SOCK_DGRAM).bind(('', 45678))", "bind"),
@@ -52,17 +54,18 @@ ALLOWED = "NoneType"
         ("socket.socket(socket.AF_UNIX).connect('socket')", "connect to"),
         ("open('__pycache__/node.pyc', 'w')", "PermissionError"),
         (
-            "os.makedirs('own/a'); open('own/a/b', 'w'); os.rename('own/a/b', 'own/b');"
-            "open('own/b'); open(os.__file__); open('/dev/null', 'w'); os.listdir('.');"
+            "os.makedirs('own/1/a'); open('own/1/a/b', 'w'); os.rename('own/1/a/b', 'own/1/b');"
+            "open('own/1/b'); open(os.__file__); open('/dev/null', 'w'); os.listdir('.');"
             "Path('.').mkdir(exist_ok=True); socket.socket().bind(('', 0))",
             ALLOWED,
         ),
     ],
 )
 def test_a_trial_cannot_reach_shared_state(statement: str, outcome: str, tmp_path: Path) -> None:
-    (tmp_path / "own").mkdir()
+    (tmp_path / "own/1").mkdir(parents=True)
     (tmp_path / "__pycache__").mkdir()
     (tmp_path / "state").write_text("the test's")
+    (tmp_path / "lock").mkdir()
     result = subprocess.run(
         [sys.executable, "-c", SUPERVISOR, statement],
         cwd=tmp_path,

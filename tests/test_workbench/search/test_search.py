@@ -275,12 +275,13 @@ def test_unconfined_trials_wait_for_the_end_of_the_test(tmp_path: Path, start: S
     assert "trial-" not in (tmp_path / "starts").read_text()
 
 
-def test_an_explicit_search_runs_unconfined_and_keeps_the_verdict(
-    tmp_path: Path, start: Start
+@pytest.mark.parametrize("at_startup", ["pass", LOG_START], ids=["confined", "unconfined"])
+def test_an_explicit_search_keeps_the_verdict(
+    at_startup: str, tmp_path: Path, start: Start
 ) -> None:
     """Only trials see duplicate ids, as if they shared a counter."""
     counter = "0 if 'trial-' in os.getcwd() else len(requests)"
-    node = id_node(tmp_path, counter=counter, at_startup=LOG_START)
+    node = id_node(tmp_path, counter=counter, at_startup=at_startup)
     process = start(
         node, "-w unique-ids --node-count 1 --simulate --time-limit 2 --strict --search 99"
     )

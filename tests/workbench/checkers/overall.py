@@ -98,13 +98,17 @@ def run_verdict(
 def final_outage(record: Record) -> Iterator[Finding]:
     """Yields a warning if the cluster served operations, but then stopped for the rest of the run.
 
-    A fault excuses any outage, and so does the time that a correct cluster needs to recover.
+    A fault that can stop a cluster excuses any outage, and so does the time that a correct cluster
+    needs to recover.
     """
-    last = next(filter(is_served, reversed(record.history)), None)
+    # Kafka's final assign succeeds without contacting a node.
+    last = next((op for op in reversed(record.history) if is_served(op) and op.f != "assign"), None)
     if not last or record.options.may_reject_everything:
         return
     starts = [op.time for op in record.history[last.index :] if op.type == "invoke"]
-    periods = fault_free_periods(record.history, last.time, max(starts, default=0))
+    harmless = ("duplicate", "loss", "partition") if record.options.node_count == 1 else "duplicate"
+    events = (op for op in record.history if not op.f.endswith(harmless))
+    periods = fault_free_periods(events, last.time, max(starts, default=0))
     allowance = RECOVERY_DELAYS * record.options.latency * MILLISECOND
     lengths = [max(0, len(period) - allowance) for period in periods]
     failures = sum(start in period for start in starts for period in periods)

@@ -20,7 +20,7 @@ from workbench.report.console import GREEN, RED, YELLOW, Console, Progress, aler
 from workbench.report.diagnostics import headline, render
 from workbench.report.drawing import file_text
 from workbench.report.html import page
-from workbench.report.summary import conclusion, results_map, safety_warnings
+from workbench.report.summary import conclusion, count_warnings, results_map
 from workbench.run.runner import run_test
 from workbench.search.driver import Search
 from workbench.search.trial import Counterexample
@@ -107,13 +107,11 @@ def _print_verdict(
     counterexample: Counterexample | None,
 ) -> int:
     """Prints the location of the results and Maelstrom's last line. Returns the exit status."""
-    is_proven = counterexample and not counterexample.is_unconfined
-    is_valid = record.valid and not (is_proven and record.options.strict)
-    status, colour, last_line = LAST_LINES[is_valid]
+    status, colour, last_line = LAST_LINES[record.valid]
     if abort := record.metadata.abort:
         status, colour = flags.CRASH_STATUS, RED
         last_line = f"The test was aborted: {headline(abort, record)}"
-    elif record.metadata.interruption and is_valid is None:
+    elif record.metadata.interruption and record.valid is None:
         last_line = "The test was interrupted."
     hint = "; open its report.html in a browser" if _has_report(record) else ""
     console.print(f"The results are in {record.folder.relative_to(Path.cwd())}{hint}.\n\n")
@@ -121,7 +119,7 @@ def _print_verdict(
         console.print("This run was valid, but the search found a counterexample (above).", YELLOW)
     elif counterexample:
         console.print("See the counterexample above.", YELLOW)
-    if is_valid and (warnings := safety_warnings(findings)):
+    if record.valid and (warnings := count_warnings(findings)):
         console.print(f"Valid, but with {warnings}: see above.", YELLOW)
     console.print(last_line, colour)
     console.flush()
@@ -134,7 +132,7 @@ def _one_line_verdict(
     """Returns the output for --quiet: the verdict and the first reason for it."""
     verdict = VERDICT_WORDS[record.valid]
     if record.valid and not counterexample:
-        warnings = safety_warnings(findings)
+        warnings = count_warnings(findings)
         return f"{verdict}, with {warnings}" if warnings else verdict
     if record.valid:
         verdict += ", but the search found a counterexample"

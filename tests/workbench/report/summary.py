@@ -97,10 +97,13 @@ def served_fraction(ops: Sequence[Operation]) -> float:
     return sum(outcome(op) in ("ok", "rejected") for op in ops) / len(ops)
 
 
-def safety_warnings(findings: Sequence[Finding]) -> str:
-    """Returns "2 safety warnings", or "" if there are none."""
-    count = sum(finding.severity == "warning" and finding.is_safety for finding in findings)
-    return f"{count} safety warning{'s' if count > 1 else ''}" if count else ""
+def count_warnings(findings: Sequence[Finding]) -> str:
+    """Returns what qualifies a valid verdict: "2 safety warnings and 1 outage", or ""."""
+    counts = {
+        "safety warning": sum(each.severity == "warning" and each.is_safety for each in findings),
+        "outage": sum(each.code == "stopped-serving" for each in findings),
+    }
+    return " and ".join(f"{n} {name}{'s' if n > 1 else ''}" for name, n in counts.items() if n)
 
 
 def describe_failure(record: Record) -> str:

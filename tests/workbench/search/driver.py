@@ -111,7 +111,7 @@ class Search:
             console.print("Shrinking stopped early, so this counterexample may not be minimal.")
         with suppress(OSError):
             page.write(record.folder / run_files.COUNTEREXAMPLE_FOLDER)
-        return example._replace(is_unconfined=not self._is_confined)
+        return example
 
     def _finish(self, original_trace_length: int) -> None:
         """Looks for a counterexample if there is none yet, and shrinks it for a limited time."""
@@ -204,8 +204,8 @@ class Search:
         self._printed = None
         self._console.info(
             "workbench",
-            f"the search stopped: a trial tried to {denial.action} {denial.target}, which is not "
-            "its own; --search SECONDS runs it unconfined, after the test",
+            f"the search stopped: a trial tried to {denial.action} {denial.target}, which the "
+            "test might share; --search SECONDS runs it unconfined, after the test",
         )
 
     def _print_trace(self, lines: list[str]) -> None:

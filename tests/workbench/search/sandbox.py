@@ -90,10 +90,14 @@ def is_available() -> bool:
 
 
 class Sandbox:
-    """Confines workers to `folder`. The original test began at the Unix time `began_at`."""
+    """Confines workers to the trials' folders, which are the numbered subfolders of `folder`.
+
+    The original test began at the Unix time `began_at`.
+    """
 
     def __init__(self, folder: Path, began_at: float) -> None:
         self._folder, self._began_at = folder.resolve(), began_at
+        self._in_trial = re.compile(rf"{re.escape(str(self._folder))}/\d+(/|$)")
         self.denial: Denial | None = None
 
     def pool(self, size: int) -> ProcessPoolExecutor:
@@ -147,16 +151,18 @@ class Sandbox:
 
     def _check(self, action: str, base: str, name: str) -> Denial | None:
         path = os.path.join(base, name)
-        if action == "read" and not (
-            os.path.isfile(path) and os.path.getctime(path) >= self._began_at
-        ):
-            return None
-        if action == "mkdir" and os.path.exists(path):  # `mkdir -p` tries every ancestor
+        if action == "read" and not (os.path.isfile(path) and self._has_changed(path)):
             return None
         real = os.path.realpath(path)
-        is_harmless = HARMLESS.search(name) or HARMLESS.search(real)
-        is_allowed = is_harmless or Path(real).is_relative_to(self._folder)
+        # `mkdir -p` tries every ancestor. But a folder that the test has made may be its lock.
+        if action == "mkdir" and (self._folder.is_relative_to(real) or not self._has_changed(path)):
+            return None
+        is_allowed = HARMLESS.search(name) or HARMLESS.search(real) or self._in_trial.match(real)
         return None if is_allowed else Denial(action, real)
+
+    def _has_changed(self, path: str) -> bool:
+        """Whether a path was changed since the test began, or is yet to be created."""
+        return not os.path.exists(path) or os.path.getctime(path) >= self._began_at
 
 
 def _start_worker(ruleset: int, supervisor: socket.socket) -> None:

@@ -115,7 +115,6 @@ class Counterexample(NamedTuple):
     replay: Options  # a trial that runs exactly `ops`, and stops after the failure
     depends_on_recovery: bool  # whether a longer recovery period could make the trial pass
     reproductions: int | None = None  # how many reruns failed the same way; None if not rerun
-    is_unconfined: bool = False  # whether state that trials share could have caused the failure
 
     @property
     def size(self) -> tuple[float, ...]:

@@ -85,9 +85,9 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "stopped-serving": Template(
         "The cluster stopped serving",
-        "the last operation served was {ops[0]}. After that, no fault was active for "
-        "{fault_free:seconds}< (up to {longest:seconds} at a time)>, and none of the {failures:,} "
-        "operations begun in that time succeeded",
+        "the last operation served was {ops[0]}. After that, no fault that could stop it was "
+        "active for {fault_free:seconds}< (up to {longest:seconds} at a time)>, and none of the "
+        "{failures:,} operations begun in that time succeeded",
     ),
     "low-availability": Template(
         "Only {ok_fraction:.1%} of operations succeeded, which is below --availability",

@@ -96,7 +96,7 @@ def _header(record: Record, findings: Sequence[Finding], title: str) -> Iterator
     verdict, caveat = VERDICT_WORDS[record.valid], ""
     if record.valid and (record.folder / run_files.COUNTEREXAMPLE_FOLDER).exists():
         caveat = ", but a counterexample was found"
-    elif record.valid and (warnings := summary.safety_warnings(findings)):
+    elif record.valid and (warnings := summary.count_warnings(findings)):
         caveat = f", with {warnings}"
     badge = tag("b", verdict + caveat, class_="unknown" if caveat else verdict)
     yield tag("h1", f"{badge} {escape(title)}")
