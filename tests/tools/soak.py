@@ -10,6 +10,7 @@ picks a profile: a family of options that aims the faults at one part of the pro
 
 from __future__ import annotations
 
+import gc
 import json
 import shlex
 import subprocess
@@ -149,6 +150,7 @@ def simulate(options: Options) -> SeedResult:
 
 def run_seed(binary: str, seed: int) -> SeedResult:
     """Runs one seed. An exception in the workbench is reported as a failure of that seed."""
+    gc.collect()  # raft.py turns off full collections, so earlier runs would stay in memory
     try:
         return simulate(flags.parse(arguments(seed, binary)))
     except Exception:
