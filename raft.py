@@ -2225,14 +2225,14 @@ def main() -> None:
        definite error.
     2. Retries and pipelining are safe. A request that writes, sent again unchanged and to any node,
        takes effect once and gets the original reply, as long as that is among the last 8 MB of
-       replies to all clients (28,000 writes). A retried read reads again. Error 11 describes only
-       the attempt that got it.
+       replies to all clients (28,000 writes). A retried read reads again. Error 11 (temporarily
+       unavailable) means that this attempt had no effect; another attempt may have had one.
     3. Values compare as JSON: true is not 1, but 1 equals 1.0.
     4. Safety does not depend on clocks. A node that is cut off from the majority serves no read.
     5. Damage is detected. A damaged file, or one from another cluster, is never served or
        replicated. A node with another cluster's file is refused until that file is removed.
     6. A node that lost its state repairs itself from its peers. All must be reachable for that, and
-       more than nodes - majority must have their state. A single node with a damaged file exits.
+       fewer than a majority may have lost their state. A single node with a damaged file exits.
     7. Snapshots do not stall the node, and keep memory and disk within a few times the sum of 20 MB
        and the largest size that the data has had.
 
@@ -2248,7 +2248,7 @@ def main() -> None:
     - The first start needs every node. If the first node loses its state in the middle of it,
       another may be left with the wrong cluster id.
     - A node counts as having lost its state until it has joined the cluster, or has caught up.
-    - If at some moment no node knows of a term any more, the cluster starts empty.
+    - If all nodes lose their state before any has heard from a peer, the cluster starts empty.
     - Checksums detect accidents, not forgery. A file that was replaced by an older copy looks
       intact. So do the files of one other cluster, if half of the nodes or more have them.
     - Damage to a node's very last record, together with a power loss, looks like a torn write.
