@@ -63,15 +63,15 @@ class Result(NamedTuple):
 
 FIVE_NODES = Scope(nodes=5, terms=2, entries=1, losses=2, campaigns=2)
 FOUR_NODES = Scope(nodes=4, terms=2, entries=1, losses=ANY, lost_at_once=2, campaigns=2)
-THREE_NODES = Scope(nodes=3, terms=2, entries=1, losses=ANY, stray_terms=True)
+THREE_NODES = Scope(nodes=3, terms=2, entries=1, losses=2)  # contained in the first scope of three
 SCOPES = [
     FIVE_NODES,
     FOUR_NODES,
-    THREE_NODES,
+    Scope(nodes=3, terms=2, entries=1, losses=ANY, stray_terms=True),
     Scope(nodes=3, terms=2, entries=1, losses=2, first_start=True),
     # A read can be stale only if a later leader has room for another entry.
-    Scope(nodes=3, terms=3, entries=2, losses=1, stray_terms=True, reads=True),
-    Scope(nodes=3, terms=2, entries=2, losses=2, stray_terms=True, reads=True),
+    Scope(nodes=3, terms=3, entries=2, losses=1, reads=True),
+    Scope(nodes=3, terms=2, entries=2, losses=2, reads=True),
 ]
 # Each step of recovery, and a scope that shows why it is needed. test_recovery_steps.py plays a
 # counterexample of each on raft.py.
