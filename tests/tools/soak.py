@@ -19,10 +19,10 @@ import tempfile
 import time
 import traceback
 from collections import Counter
-from concurrent.futures import Executor
+from concurrent.futures import Executor, ProcessPoolExecutor
+from concurrent.futures.process import BrokenProcessPool
 from functools import partial
 from importlib import import_module
-from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import NamedTuple
 
@@ -34,9 +34,10 @@ from workbench.model.history import client_events, outcome
 from workbench.model.options import Options
 from workbench.model.record import Record
 from workbench.report.console import RED, Console
+from workbench.run.guard import guard
 from workbench.run.runner import run_test
-from workbench.search import workers
 from workbench.search.trial import describe, strict_failure_of
+from workbench.search.workers import FORK
 
 # Each profile is a template for the command line. `x|y` picks one of the alternatives at random,
 # and a value that ends in `?` is included half of the time.
@@ -170,6 +171,17 @@ def run_in_subprocess(binary: str, seed: int) -> SeedResult:
     return SeedResult(*json.loads(done.stdout))
 
 
+def local_executor(size: int | None) -> Executor:
+    """Returns a pool of processes that ignore Ctrl-C, and do not outlive this process."""
+    pool_guard = guard()
+
+    def start_worker() -> None:
+        pool_guard.register_self()
+        pool_guard.detach()
+
+    return ProcessPoolExecutor(size, FORK, start_worker)
+
+
 def dask_executor(address: str) -> Executor:
     """Returns an executor for the Dask scheduler at `address`. Exits if it cannot connect."""
     try:
@@ -201,7 +213,6 @@ def main(argv: list[str]) -> int:
     add(
         "--workers",
         type=count,
-        default=0,
         metavar="N",
         help="number of processes; default: one per core",
     )
@@ -219,13 +230,6 @@ def main(argv: list[str]) -> int:
     ran = operations = served = exit_status = 0
     start = shown = time.monotonic()
 
-    def work(pipe: Connection) -> None:
-        with dask_executor(args.dask) if args.dask else workers.pool(args.workers) as executor:
-            run = run_in_subprocess if args.dask else run_seed
-            seeds = range(args.first, args.first + args.seeds)
-            for result in executor.map(partial(run, args.bin), seeds):
-                pipe.send(result)
-
     def progress() -> str:
         pace = 60 * ran / max(time.monotonic() - start, 0.001)
         # A low share means that the cluster was mostly unavailable, so the runs tested little.
@@ -233,11 +237,11 @@ def main(argv: list[str]) -> int:
         done = f"{operations:,} operations, {share:.1%} served"
         return f"{ran:,} of {args.seeds:,} seeds, {pace:,.0f} per minute, {done}"
 
-    background = workers.Background(work)
+    executor = dask_executor(args.dask) if args.dask else local_executor(args.workers)
+    run = partial(run_in_subprocess if args.dask else run_seed, args.bin)
     try:
         with interruptible():
-            while ran < args.seeds:
-                result = background.pipe.recv()
+            for result in executor.map(run, range(args.first, args.first + args.seeds)):
                 ran, operations = ran + 1, operations + result.operations
                 served += result.served
                 coverage.update(result.coverage)
@@ -253,9 +257,11 @@ def main(argv: list[str]) -> int:
     except Interrupted as interrupt:
         console.print(f"Stopped by {interrupt}")
         exit_status = 130
-    except EOFError:  # the workers have already printed the error
+    except BrokenProcessPool:
+        console.print("A worker was killed, perhaps for lack of memory. Try fewer --workers.", RED)
         exit_status = CRASH_STATUS
-    background.stop()
+    if not args.dask:
+        executor.shutdown(cancel_futures=True)
     console.progress("")
     console.print(progress())
     for kind, seeds in failed.most_common():

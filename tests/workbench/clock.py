@@ -12,7 +12,7 @@ import random
 import selectors
 import signal
 import time
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
 from hashlib import blake2b
@@ -249,12 +249,19 @@ class Watchdog:
 watchdog = Watchdog()  # a singleton, because a process has only one real-time interval timer
 
 
+def _raise_interrupted(name: str) -> None:
+    raise Interrupted(name)
+
+
 @contextmanager
-def interruptible() -> Iterator[None]:
-    """A context manager that enables the watchdog and makes STOP_SIGNALS raise Interrupted."""
+def interruptible(on_signal: Callable[[str], object] = _raise_interrupted) -> Iterator[None]:
+    """Enables the watchdog, and calls on_signal(name) on any of STOP_SIGNALS.
+
+    By default, that raises Interrupted.
+    """
 
     def interrupt(number: int, frame: object) -> None:
-        raise Interrupted(signal.Signals(number).name)
+        on_signal(signal.Signals(number).name)
 
     old_handlers = {number: signal.signal(number, interrupt) for number in STOP_SIGNALS}
     old_handlers[signal.SIGALRM] = signal.signal(signal.SIGALRM, watchdog.on_alarm)

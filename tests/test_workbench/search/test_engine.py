@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Callable, Iterable
-from concurrent.futures import Executor, Future
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from itertools import count
+from itertools import chain, count, repeat
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -19,17 +18,20 @@ from support.simulated import ECHO, simulate
 from workbench.cli import flags
 from workbench.model import schedule
 from workbench.model.options import Options, to_argv
+from workbench.model.record import Record
 from workbench.model.schedule import ScheduledOp
 from workbench.report.trace import Line
-from workbench.run.runner import check_run
-from workbench.search import engine, shrink, workers
+from workbench.run.runner import check_run, run_test
+from workbench.search import shrink, workers
+from workbench.search import trial as trial_module
 from workbench.search.driver import format_counterexample
-from workbench.search.engine import RERUNS, Engine, Request
+from workbench.search.engine import RERUNS, Engine
 from workbench.search.generate import as_trial, generate
 from workbench.search.trial import (
     INVALID,
     Counterexample,
     Failure,
+    Outcome,
     failure_of,
     run_trial,
     strict_failure_of,
@@ -80,7 +82,7 @@ def test_correct_nodes_pass_all_trials(node: str, tmp_path: Path) -> None:
     original, rng = options_for(node, CORRECT_NODES[node]), Random(node)
     for number in range(20):
         trial = generate(original, rng)
-        assert not run_trial(trial, tmp_path / str(number)), to_argv(trial)
+        assert run_trial(trial, tmp_path / str(number)) == "passed", to_argv(trial)
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 5])
@@ -162,7 +164,29 @@ def test_only_anomalies_in_final_reads_depend_on_recovery(
 ) -> None:
     trial = replace(options_for(node, f"-w {node} --time-limit 5 --rate 100", bug), recovery=1.0)
     example = run_trial(trial, tmp_path / "trial")
-    assert example and example.depends_on_recovery == expected
+    assert isinstance(example, Counterexample) and example.depends_on_recovery == expected
+
+
+@pytest.mark.parametrize(
+    ("node", "args", "is_kept"),
+    [
+        ("lin_kv_proxy", "-w lin-kv -- seq-kv", True),
+        ("echo", "-w echo -- late", True),
+        ("broadcast", "-w broadcast -- no-gossip", False),
+    ],
+)
+def test_a_starved_trial_is_kept_only_if_no_timing_can_explain_its_failure(
+    node: str, args: str, is_kept: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run_in_virtual_time(record: Record) -> None:
+        record.known_options = replace(record.options, simulate=True)
+        run_test(record)
+
+    monkeypatch.setattr(trial_module, "run_test", run_in_virtual_time)
+    monkeypatch.setattr(trial_module, "cpu_wait", count().__next__)
+    command = f"--bin {ROOT}/tests/nodes/{node}.py --seed 1 --time-limit 10 --rate 20 {args}"
+    outcome = run_trial(flags.parse(shlex.split(command)), tmp_path / "trial")
+    assert isinstance(outcome, Counterexample) if is_kept else outcome == "discarded"
 
 
 # Shrinking
@@ -199,88 +223,99 @@ def test_the_shrinker_postpones_trials_and_then_retries_all_with_new_seeds() -> 
 # The engine
 
 
-class InlineExecutor(Executor):
-    """Runs each call immediately, which makes the search deterministic."""
+class InlineWorkers(workers.Workers):
+    """Runs each trial in this process, which makes the search deterministic."""
 
-    def submit(self, call: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
-        future = Future[Any]()
-        future.set_result(call(*args, **kwargs))
-        return future
+    def __init__(self, folder: Path, run: Callable[[Options, Path], Outcome]) -> None:
+        self._folder, self._run, self._numbers = folder, run, count()
+        self.running = {}
+
+    def submit(self, trial: Options, tag: object) -> None:
+        self._outcome = self._run(trial, self._folder / str(next(self._numbers)))
+        self.running[0] = tag
+
+    def finished(self, timeout: float) -> Iterator[tuple[Outcome, object]]:
+        yield self._outcome, self.running.pop(0)
 
 
-Search = Callable[[Request], Counterexample | None]
+Search = Callable[..., Counterexample | None]
 
 
 @pytest.fixture
 def search(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Search:
-    """Runs the engine in this process, on a clock that advances 10 ms whenever it is read."""
+    """Runs an engine in this process, on a clock that advances 10 ms whenever it is read."""
     ticks = count()
     monkeypatch.setattr(time, "monotonic", lambda: next(ticks) / 100)
-    monkeypatch.setattr(workers, "pool", lambda _: InlineExecutor())
-    return lambda request: [*Engine(tmp_path, request).run()][-1].counterexample
+    return lambda engine, seconds, run=run_trial: engine.run(
+        InlineWorkers(tmp_path, run), seconds, is_skipped=lambda: False
+    )
+
+
+def scripted(*outcomes: Outcome) -> Callable[..., Outcome]:
+    """Returns a fake `run_trial` that has these outcomes, and then always passes."""
+    remaining: Iterator[Outcome] = chain(outcomes, repeat("passed"))
+    return lambda *_: next(remaining)
 
 
 def test_a_lost_message_shrinks_to_a_few_lines(search: Search, tmp_path: Path) -> None:
     original = options_for("broadcast", CORRECT_NODES["broadcast"], "no-retry")
-    example = search(Request(original, startup=0, seconds=10, target=LOST))
+    example = search(Engine(original, 0, LOST), 10)
     assert example and len(example.trace) <= 10
     assert any("gossip" in line.text and "partition" in line.text for line in example.trace)
 
     rerun = run_trial(flags.parse(to_argv(example.options)), tmp_path / "rerun")
-    assert rerun and rerun.trace == example.trace
+    assert isinstance(rerun, Counterexample) and rerun.trace == example.trace
 
 
-@pytest.mark.usefixtures("search")
-def test_shrinking_continues_after_the_first_result_until_no_operation_can_be_removed(
-    tmp_path: Path,
-) -> None:
+def test_shrinking_continues_until_no_operation_can_be_removed(search: Search) -> None:
     args = f"-w lin-kv --bin {ROOT}/raft.py --node-count 2 --simulate --seed 3 --latency 20"
     original = flags.parse([*shlex.split(args), "--data-dirs", "--", "--unreplicated"])
-    first, *_, last = Engine(tmp_path, Request(original, startup=0, seconds=60)).run()
-    assert first.counterexample and not first.is_final
-    assert last.counterexample and last.is_minimal and last.is_final
-    assert len(last.counterexample.ops) == 2
+    engine = Engine(original, 0, None)
+    example = search(engine, 60)
+    assert example and engine.is_minimal() and len(example.ops) == 2
 
-    argv = to_argv(last.counterexample.options)
+    argv = to_argv(example.options)
     assert argv[:2] == ["-w", "lin-kv"]
     assert not {"--trial", "--latency", "--data-dirs", "--rate"} & {*argv}
 
 
-def test_the_smallest_counterexample_for_the_target_wins(
-    search: Search, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    outcomes = iter([*map(fake_counterexample, [20, 9, 15]), fake_counterexample(3, STALE)])
-    monkeypatch.setattr(engine, "run_trial", lambda *_: next(outcomes, None))
-    example = search(Request(BROADCAST, seconds=10, target=LOST))
+def test_the_smallest_counterexample_for_the_target_wins(search: Search) -> None:
+    run = scripted(*map(fake_counterexample, [20, 9, 15]), fake_counterexample(3, STALE))
+    example = search(Engine(BROADCAST, 0, LOST), 10, run)
     assert example and len(example.trace) == 9
 
 
-def test_a_long_counterexample_that_cannot_be_shrunk_is_kept(
-    search: Search, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    outcomes = iter([fake_counterexample(50)])
-    monkeypatch.setattr(engine, "run_trial", lambda *_: next(outcomes, None))
-    example = search(Request(BROADCAST, seconds=5))
+def test_a_long_counterexample_that_cannot_be_shrunk_is_kept(search: Search) -> None:
+    example = search(Engine(BROADCAST, 0, None), 5, scripted(fake_counterexample(50)))
     assert example and len(example.trace) == 50
 
 
-def test_a_different_failure_is_better_than_none(
-    search: Search, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(engine, "run_trial", lambda *_: fake_counterexample(3, STALE))
-    example = search(Request(BROADCAST, seconds=0.5, target=LOST))
+def test_a_different_failure_is_better_than_none(search: Search) -> None:
+    example = search(Engine(BROADCAST, 0, LOST), 0.5, lambda *_: fake_counterexample(3, STALE))
     assert example and example.failure == STALE
 
 
-@pytest.mark.usefixtures("search")
-@pytest.mark.parametrize(("lines", "is_reported_at_once"), [(4, True), (50, False)])
-def test_a_long_trace_is_reported_only_after_trying_to_shrink_it(
-    lines: int, is_reported_at_once: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(engine, "run_trial", lambda *_: fake_counterexample(lines))
-    first = next(Engine(tmp_path, Request(BROADCAST)).run())
-    assert first.counterexample and first.counterexample.reproductions == RERUNS
-    assert (first.trial_count == 1 + RERUNS) == is_reported_at_once
+def test_only_checked_trials_are_counted(search: Search) -> None:
+    outcomes = iter(["passed", "discarded", "passed"])
+    engine = Engine(BROADCAST, 0, None)
+    assert not search(engine, 1, lambda *_: next(outcomes, "discarded"))
+    assert engine.checked_count == 2
+
+
+def test_a_discarded_rerun_is_repeated(search: Search) -> None:
+    failure = fake_counterexample(4)
+    run = scripted(failure, "discarded", *[failure] * RERUNS)
+    example = search(Engine(BROADCAST, 0, None), 5, run)
+    assert example and example.reproductions == RERUNS
+
+
+def test_each_core_gets_a_trial_on_a_busy_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    ticks = count()
+    monkeypatch.setattr(time, "monotonic", lambda: next(ticks) * workers.SETTLE_SECONDS * 1.1)
+    monkeypatch.setattr(workers, "PROC", Path("/nowhere"))  # no core is known to be idle
+    monkeypatch.setattr(workers, "CORES", 4)
+    throttle = workers.Throttle()
+    assert [throttle.admit(running, False) for running in range(5)] == [True] * 4 + [False]
 
 
 @pytest.mark.parametrize(
@@ -288,24 +323,19 @@ def test_a_long_trace_is_reported_only_after_trying_to_shrink_it(
     [("simulate", False, False), ("recovery", True, False), ("recovery", False, True)],
 )
 def test_a_failure_that_a_shortcut_may_have_caused_needs_confirmation(
-    shortcut: str,
-    depends_on_recovery: bool,
-    is_reported: bool,
-    search: Search,
-    monkeypatch: pytest.MonkeyPatch,
+    shortcut: str, depends_on_recovery: bool, is_reported: bool, search: Search
 ) -> None:
     original = replace(BROADCAST, simulate=False)
     failures = []
 
-    def fail_only_with_shortcut(trial: Options, _: Path) -> Counterexample | None:
+    def fail_only_with_shortcut(trial: Options, _: Path) -> Outcome:
         if getattr(trial, shortcut) == getattr(original, shortcut):
-            return None
+            return "passed"
         failures.append(trial)
         example = fake_counterexample(4)
         return example._replace(options=trial, depends_on_recovery=depends_on_recovery)
 
-    monkeypatch.setattr(engine, "run_trial", fail_only_with_shortcut)
-    assert bool(search(Request(original, seconds=5))) == is_reported
+    assert bool(search(Engine(original, 0, None), 5, fail_only_with_shortcut)) == is_reported
     assert failures
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import select
 import signal
 import subprocess
 import sys
@@ -16,28 +18,11 @@ import pytest
 from support import ROOT
 from support.findings import find, saved_findings
 from support.terminal import ENVIRONMENT, runnable
-from workbench.cli import flags
-from workbench.model.record import Record
-from workbench.report.console import Console
-from workbench.report.trace import Line
-from workbench.search import sandbox
-from workbench.search.driver import Search
-from workbench.search.trial import Counterexample, Failure
-from workbench.store.run_files import recorded_command
+from workbench.store.run_files import read_run, recorded_command
 
-DEADLINE_SECONDS = 120
+DEADLINE_SECONDS = 300
 SEARCHING = "Searching for a"
 STILL_RUNNING = "The test is still running."
-# Runs ./maelstrom without idle priority, so that other tests cannot starve the search.
-LAUNCHER = f"""
-import os, runpy, sys
-vars(os).pop("SCHED_IDLE", None)
-if os.path.exists("unconfined"):  # pretend to be a system that cannot confine trials
-    uname = os.uname_result(("Other", *os.uname()[1:]))
-    os.uname = lambda: uname
-sys.path[0] = {str(ROOT)!r}
-runpy.run_path({str(ROOT / "maelstrom")!r}, run_name="__main__")
-"""
 ID_NODE = """\
 #!{python}
 import os, sys
@@ -55,13 +40,15 @@ def generate(msg):
 node.main()
 """
 DUPLICATING_COUNTER = "(len(requests) + 1) // 2"
-# Appends its working directory to a fixed file, and ignores any error.
-LOG_START = """\
-try: print(os.getcwd(), file=open(os.path.dirname(__file__) + "/starts", "a"), flush=True)
-except OSError: pass
+# Appends its working directory to a fixed file.
+LOG_START = 'print(os.getcwd(), file=open(os.path.dirname(__file__) + "/starts", "a"), flush=True)'
+# Starts a child that holds a FIFO open until it is killed, if this node belongs to a trial.
+HOLD_FIFO = """\
+if "trial-" in os.getcwd():
+    import subprocess
+    fifo = open(os.path.dirname(__file__) + "/fifo", "w")
+    subprocess.Popen(["sh", "-c", "pwd; exec sleep 1000"], stdout=fifo)
 """
-
-needs_sandbox = pytest.mark.skipif(not sandbox.is_available(), reason="trials cannot be confined")
 
 Start = Callable[[Path, str], subprocess.Popen[str]]
 
@@ -85,20 +72,6 @@ def id_node(
     return runnable(folder / "node", program)
 
 
-def live_processes(path: Path) -> list[str]:
-    """Returns the command lines that mention `path`.
-
-    Ignores processes with a pending SIGKILL, which can take a while to exit on a busy machine.
-    """
-    commands = []
-    for process in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):  # the process has exited
-            pending = (process / "status").read_bytes().partition(b"ShdPnd:")[2].split()[0]
-            if not int(pending, 16) & 1 << (signal.SIGKILL - 1):
-                commands.append((process / "cmdline").read_text(errors="replace"))
-    return [command for command in commands if str(path) in command]
-
-
 def subdirectories(folder: Path) -> set[str]:
     return {path.name for path in folder.iterdir() if path.is_dir()}
 
@@ -110,7 +83,15 @@ def start() -> Iterator[Start]:
 
         def start(node: Path, flags: str) -> subprocess.Popen[str]:
             process = subprocess.Popen(
-                [sys.executable, "-c", LAUNCHER, "test", *flags.split(), "--bin", str(node)],
+                [
+                    sys.executable,
+                    "-u",
+                    ROOT / "maelstrom",
+                    "test",
+                    *flags.split(),
+                    "--bin",
+                    str(node),
+                ],
                 cwd=node.parent,
                 env={**ENVIRONMENT, "MAELSTROM_REPORT": "yes"},
                 text=True,
@@ -138,34 +119,36 @@ def read_until(process: subprocess.Popen[str], text: str) -> str:
     pytest.fail(f"{text!r} was never printed:\n{output}")
 
 
-def interrupt(process: subprocess.Popen[str]) -> str:
-    """Sends Ctrl-C, waits for the process to exit, and returns its remaining output."""
+def interrupt(process: subprocess.Popen[str], number: int = signal.SIGINT) -> str:
+    """Sends a signal, waits for the process to exit, and returns its remaining output."""
     assert process.stdout
-    process.send_signal(signal.SIGINT)
+    process.send_signal(number)
     output: str = process.stdout.read()
     process.wait()
     return output
 
 
-@needs_sandbox
-def test_a_counterexample_is_printed_while_the_test_runs(tmp_path: Path, start: Start) -> None:
-    node = id_node(tmp_path, counter=DUPLICATING_COUNTER)
-    process = start(node, "-w unique-ids --node-count 3 --time-limit 1000 --rate 50")
-    output = read_until(process, STILL_RUNNING)
-    assert "Found a counterexample" in output and "generate_ok" in output, output
-
-    read_until(process, "of 1000 s")
-    rest = interrupt(process)
-    assert process.returncode != 0
-    assert "above" in rest and "Found a counterexample" not in rest
-    # The trace is printed again only if it has shrunk in the meantime.
-    assert ("generate_ok" in rest) == ("shrinks to" in rest)
-    assert not live_processes(node)
+def test_a_failure_is_printed_and_then_shrunk_even_if_the_node_writes_a_fixed_file(
+    tmp_path: Path, start: Start
+) -> None:
+    node = id_node(tmp_path, counter=DUPLICATING_COUNTER, at_startup=LOG_START)
+    process = start(node, "-w unique-ids --node-count 1 --time-limit 1 --simulate --search 200")
+    failure, _, rest = process.communicate()[0].partition(SEARCHING)
+    assert "generate_ok" in failure and process.returncode == 1
+    assert "Found a counterexample" in rest and rest.count("generate_ok") == 2
 
     run = tmp_path / "store" / "latest"
     assert subdirectories(run) == {"node-logs", "counterexample"}
     assert (run / "counterexample" / "node-logs" / "n0.log").exists()
     assert escape(recorded_command(run / "counterexample")) in (run / "report.html").read_text()
+
+
+@pytest.mark.parametrize("mode", ["", "--simulate"])
+def test_a_passing_run_starts_no_trial(mode: str, tmp_path: Path, start: Start) -> None:
+    node = id_node(tmp_path, at_startup=LOG_START)
+    process = start(node, f"-w unique-ids --node-count 1 --time-limit 2 --rate 50 {mode}")
+    assert SEARCHING not in process.communicate()[0] and process.returncode == 0
+    assert len((tmp_path / "starts").read_text().splitlines()) == 1
 
 
 def test_warnings_and_lack_of_progress_are_printed_while_the_test_runs(
@@ -179,30 +162,59 @@ def test_warnings_and_lack_of_progress_are_printed_while_the_test_runs(
     assert process.returncode != 0
 
 
-def test_ctrl_c_during_the_test_also_stops_the_search(tmp_path: Path, start: Start) -> None:
-    node = ROOT / "tests" / "nodes" / "broadcast.py"
-    wrapper = runnable(tmp_path / "node", f"#!/bin/sh\nexec {sys.executable} {node} {tmp_path}\n")
-    process = start(wrapper, "-w broadcast --node-count 3 --time-limit 1000 --rate 10")
-    read_until(process, "5 of 1000 s")
-    assert live_processes(tmp_path)
+@pytest.mark.parametrize(
+    ("counter", "number", "status", "does_search"),
+    [
+        (DUPLICATING_COUNTER, signal.SIGINT, 1, True),
+        (DUPLICATING_COUNTER, signal.SIGTERM, 1, False),
+        ("len(requests)", signal.SIGINT, 2, False),
+    ],
+)
+def test_an_interrupted_test_is_followed_by_a_search_only_after_ctrl_c_and_an_anomaly(
+    counter: str, number: int, status: int, does_search: bool, tmp_path: Path, start: Start
+) -> None:
+    node = id_node(tmp_path, counter=counter)
+    process = start(node, "-w unique-ids --node-count 1 --time-limit 1000 --rate 50 --search 99 -v")
+    for _ in range(3):
+        read_until(process, "\t:ok\t")
+    output = interrupt(process, number)
+    assert ("Found a counterexample" in output) == (SEARCHING in output) == does_search
+    assert process.returncode == status
+    find(saved_findings(tmp_path), "interrupted")
 
-    interrupt(process)
-    assert process.returncode == 2
-    find(saved_findings(tmp_path), "interrupted", by="SIGINT")
-    assert not live_processes(tmp_path)
-    assert subdirectories(tmp_path / "store" / "latest") == {"node-logs"}
 
-
-def test_ctrl_c_after_the_test_stops_only_the_search(tmp_path: Path, start: Start) -> None:
-    node = id_node(tmp_path)
-    process = start(node, "-w unique-ids --node-count 1 --time-limit 3 --rate 20 --search 1000")
+def test_ctrl_c_skips_the_search_and_keeps_the_results(tmp_path: Path, start: Start) -> None:
+    process = start(id_node(tmp_path), "-w unique-ids --simulate --time-limit 3 --search 1000")
     read_until(process, SEARCHING)
     assert "Everything looks good!" in interrupt(process)
-    assert process.returncode == 0
-    assert not live_processes(node)
+    run = tmp_path / "store" / "latest"
+    assert process.returncode == 0 and read_run(run).valid and (run / "report.html").exists()
 
 
-def test_a_crash_is_printed_before_the_search_continues(tmp_path: Path, start: Start) -> None:
+def test_ctrl_c_during_a_search_cancels_the_remaining_tests(tmp_path: Path, start: Start) -> None:
+    process = start(id_node(tmp_path), "-w unique-ids --simulate --search 1000 --test-count 2")
+    read_until(process, SEARCHING)
+    assert interrupt(process).count("Everything looks good!") == 1 and process.returncode == 130
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+def test_no_trial_outlives_the_search(number: int, tmp_path: Path, start: Start) -> None:
+    os.mkfifo(tmp_path / "fifo")
+    reader = os.open(tmp_path / "fifo", os.O_RDONLY | os.O_NONBLOCK)
+    writer = os.open(tmp_path / "fifo", os.O_WRONLY)  # there is no EOF between two trials
+    node = id_node(tmp_path, at_startup=HOLD_FIFO)
+    process = start(node, "-w unique-ids --node-count 1 --time-limit 1 --search 1000")
+    assert select.select([reader], [], [], DEADLINE_SECONDS)[0]
+    trial = Path(os.read(reader, 4096).decode().splitlines()[0])
+    os.close(writer)
+    interrupt(process, number)  # the guards hold stdout open until they have cleaned up
+    while select.select([reader], [], [], DEADLINE_SECONDS)[0] and os.read(reader, 4096):
+        pass
+    assert os.read(reader, 1) == b"" and not trial.parent.exists()
+    os.close(reader)
+
+
+def test_a_crash_is_printed_before_the_search(tmp_path: Path, start: Start) -> None:
     """The node crashes on its 300th request, which no short trial reaches."""
     node = id_node(tmp_path, before_reply="if len(requests) == 300: os._exit(3)")
     process = start(node, "-w unique-ids --node-count 1 --time-limit 1000 --rate 500")
@@ -235,55 +247,11 @@ def test_there_is_no_search_without_operations(tmp_path: Path, start: Start) -> 
     assert "counterexample" not in output
 
 
-@pytest.mark.parametrize(("second", "has_shrunk"), [("add 7", False), ("add 0", True)])
-def test_the_same_trace_is_not_printed_twice(second: str, has_shrunk: bool, tmp_path: Path) -> None:
-    options, console = flags.parse(["--bin", str(ROOT / "raft.py")]), Console(is_quiet=True)
-    search = Search(Record(options, tmp_path), console)
-    for time, text in (10**9, "add 7"), (10**8, second):
-        lines, folder = [Line(time, 0, ("c1", "n0"), text, 1)], tmp_path / str(time)
-        failure = Failure("traceback")
-        search._print(Counterexample(options, folder, failure, "", lines, [], [], options, False))
-    output = console.log[-1]
-    assert (second in output) == ("shrinks to" in output) == has_shrunk
-    assert "--bin" in output
-
-
-@needs_sandbox
-def test_a_denial_stops_the_search_even_if_the_node_ignores_errors(
-    tmp_path: Path, start: Start
-) -> None:
-    node = id_node(tmp_path, counter=DUPLICATING_COUNTER, at_startup=LOG_START)
-    process = start(node, "-w unique-ids --node-count 1 --time-limit 1000")
-    output = read_until(process, f"tried to write {tmp_path / 'starts'}") + interrupt(process)
-    assert "counterexample" not in output
-    assert not any("trial-" in path.read_text() for path in tmp_path.glob("starts"))
-
-
-@needs_sandbox
-def test_a_trial_has_its_own_temporary_directory(tmp_path: Path, start: Start) -> None:
-    at_startup = "os.close(os.open(os.environ.get('TMPDIR', '/tmp'), os.O_TMPFILE | os.O_WRONLY))"
-    node = id_node(tmp_path, counter=DUPLICATING_COUNTER, at_startup=at_startup)
-    process = start(node, "-w unique-ids --node-count 1 --time-limit 1000")
-    assert "Found a counterexample" in read_until(process, STILL_RUNNING)
-
-
-def test_unconfined_trials_wait_for_the_end_of_the_test(tmp_path: Path, start: Start) -> None:
-    (tmp_path / "unconfined").touch()
-    node = id_node(tmp_path, at_startup=LOG_START, before_reply="os._exit(3)")
-    process = start(node, "-w unique-ids --node-count 1 --time-limit 1000")
-    process.communicate()
-    assert "trial-" not in (tmp_path / "starts").read_text()
-
-
-@pytest.mark.parametrize("at_startup", ["pass", LOG_START], ids=["confined", "unconfined"])
-def test_an_explicit_search_keeps_the_verdict(
-    at_startup: str, tmp_path: Path, start: Start
-) -> None:
+def test_the_search_never_changes_the_verdict(tmp_path: Path, start: Start) -> None:
     """Only trials see duplicate ids, as if they shared a counter."""
-    counter = "0 if 'trial-' in os.getcwd() else len(requests)"
-    node = id_node(tmp_path, counter=counter, at_startup=at_startup)
+    node = id_node(tmp_path, counter="0 if 'trial-' in os.getcwd() else len(requests)")
     process = start(
-        node, "-w unique-ids --node-count 1 --simulate --time-limit 2 --strict --search 99"
+        node, "-w unique-ids --node-count 1 --simulate --time-limit 2 --strict --search 200"
     )
     assert "Found a counterexample" in process.communicate()[0]
     assert process.returncode == 0

@@ -349,10 +349,8 @@ FLAGS = {  # grouped by their section in --help
     "finding and debugging failures": [
         Flag(
             "--search",
-            "how long to search for a counterexample after the test. The default is 15 after an "
-            "invalid run and no search after a valid one; with --simulate, it is 10 and 5. "
-            "0 also disables the search that runs during the test. If your nodes use a fixed path "
-            "or port, the search stops; with this flag, it runs unconfined after the test",
+            "search for a counterexample for this long after the test, even if it has passed. By "
+            "default, only a failed test is followed by a search, of up to 20 s. 0 disables it",
             is_extension=True,
             type=non_negative,
             metavar="SECONDS",

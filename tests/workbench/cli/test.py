@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from workbench.cli import flags
+from workbench.clock import Interrupted, interruptible
 from workbench.explain import explain
 from workbench.model import edn
 from workbench.model.finding import Finding
@@ -16,13 +16,14 @@ from workbench.model.history import shorten
 from workbench.model.options import Options
 from workbench.model.record import Record
 from workbench.model.verdict import VERDICT_WORDS
-from workbench.report.console import GREEN, RED, YELLOW, Console, Progress, alert_problems
+from workbench.report import trace
+from workbench.report.console import GREEN, RED, YELLOW, Console, Progress
 from workbench.report.diagnostics import headline, render
 from workbench.report.drawing import file_text
 from workbench.report.html import page
 from workbench.report.summary import conclusion, count_warnings, results_map
 from workbench.run.runner import run_test
-from workbench.search.driver import Search
+from workbench.search.driver import search
 from workbench.search.trial import Counterexample
 from workbench.store import run_files
 
@@ -37,8 +38,11 @@ LAST_LINES = {
 def main(argv: list[str]) -> int:
     """Runs --test-count tests, stopping at the first that is not valid. Returns the exit status."""
     options = flags.parse(argv)
+    signals: list[str] = []  # those that arrive once a test has its verdict
     for index in range(options.test_count):
-        if status := _run(nth_test(options, index)):
+        if signals:
+            raise Interrupted(signals[0])
+        if status := _run(nth_test(options, index), signals):
             return status
     return 0
 
@@ -54,23 +58,15 @@ def nth_test(options: Options, index: int) -> Options:
     return replace(options, seed=seed, command=command)
 
 
-def _run(options: Options) -> int:
+def _run(options: Options, signals: list[str]) -> int:
     console = Console(is_quiet=options.quiet)
     record = Record(options, run_files.create_folder(options.workload))
     nodes = "1 node" if options.node_count == 1 else f"{options.node_count} nodes"
     console.info("workbench", f"{options.bin} with {nodes}, --seed {options.seed}")
     for note in options.notes:
         console.info("workbench", note)
-    search = Search(record, console)
-    search.before()
-
-    async def background() -> None:
-        await asyncio.gather(search.beside(), alert_problems(record, console))
-
     try:
-        verdict = run_test(
-            record, Progress(record, console), None if options.simulate else background
-        )
+        verdict = run_test(record, Progress(record, console))
     except (AttributeError, TypeError, ValueError):
         if options.schedule:
             flags.usage_error(f"--operations has a value that is invalid for {options.workload}")
@@ -79,21 +75,30 @@ def _run(options: Options) -> int:
     disk_error = _save(record, verdict.files)
     findings = explain(record)
 
-    console.print(f"{edn.pretty(results_map(record))}\n", is_shown=options.verbose)
-    for text in conclusion(record, findings):
-        console.print(text)
-    counterexample = search.after()
-    status = _print_verdict(console, record, findings, counterexample)
-    if options.quiet:
-        Console().print(_one_line_verdict(record, findings, counterexample))
-    if disk_error:
-        raise disk_error
-    run_files.write_results(record, results_map(record, findings))
-    run_files.write_log(record, "".join(console.log))
-    if _has_report(record):
-        page.write_record(record, findings)
+    # From here on, Ctrl-C only skips the search and any further tests.
+    with interruptible(signals.append):
+        _print_conclusion(console, record, findings)
+        counterexample = search(record, console, is_skipped=lambda: bool(signals))
+        status = _print_verdict(console, record, findings, counterexample)
+        if options.quiet:
+            Console().print(_one_line_verdict(record, findings, counterexample))
+        if disk_error:
+            raise disk_error
+        run_files.write_results(record, results_map(record, findings))
+        run_files.write_log(record, "".join(console.log))
+        if _has_report(record):
+            page.write_record(record, findings)
     console.close()
     return status
+
+
+def _print_conclusion(console: Console, record: Record, findings: Sequence[Finding]) -> None:
+    """Prints the summary, the findings, and the trace of a failure."""
+    console.print(f"{edn.pretty(results_map(record))}\n", is_shown=record.options.verbose)
+    for text in conclusion(record, findings):
+        console.print(text)
+    if lines := trace.format_failure(record):
+        console.print("\n".join(["", *lines, ""]))
 
 
 def _has_report(record: Record) -> bool:

@@ -80,11 +80,6 @@ class Console:
         if self._is_terminal:
             self.progress(text)
 
-    def alert(self, text: str) -> None:
-        """Prints a problem while the test is running."""
-        self.print(f"\n{text}\nThe test is still running. Press Ctrl-C to stop it.\n")
-        self.flush()
-
     def flush(self) -> None:
         self._write("", flush=True)
 
@@ -106,25 +101,12 @@ class Console:
             self.write_error = error
 
 
-async def alert_problems(record: Record, console: Console) -> None:
-    """Reports problems while a real-time test is still running.
+def _first_warning(record: Record) -> list[Finding]:
+    return [each for each in record.metadata.live_findings if each.severity == "warning"][:1]
 
-    It prints the first warning, and an alert if some kind of operation never succeeds.
-    """
 
-    def first_warning(record: Record) -> list[Finding]:
-        return [each for each in record.metadata.live_findings if each.severity == "warning"][:1]
-
-    def never_ok(record: Record) -> list[Finding]:
-        return never_ok_so_far(record) if 0 < len(record.history) <= MAX_MONITORED_EVENTS else []
-
-    monitors = [first_warning, never_ok]
-    while monitors:
-        await asyncio.sleep(max(0.03, now() / 20))  # back off as the history grows
-        for monitor in monitors.copy():
-            if findings := monitor(record):
-                console.alert("\n".join(render(each, record) for each in findings))
-                monitors.remove(monitor)
+def _never_ok(record: Record) -> list[Finding]:
+    return never_ok_so_far(record) if 0 < len(record.history) <= MAX_MONITORED_EVENTS else []
 
 
 class Progress(Observer):
@@ -133,6 +115,8 @@ class Progress(Observer):
     def __init__(self, record: Record, console: Console) -> None:
         self._record, self._console = record, console
         self.states: dict[str, State] = {}  # the role that each node last logged
+        # What to report while the test is running, each at most once. A simulation is soon over.
+        self._monitors = [] if record.options.simulate else [_first_warning, _never_ok]
         self._events_read = 0
         self._invocations: dict[int | str, Op] = {}  # each process's pending invocation
         self._completions: Counter[str] = Counter()  # the number of operations with each outcome
@@ -176,7 +160,18 @@ class Progress(Observer):
                 )
             faults = ", ".join(f"{name}: {label}" for name, label in active_faults.items())
             self._console.progress(self.line(int(elapsed * SECOND), faults))
+            self._report_problems()
             await asyncio.sleep(self._console.progress_interval)
+
+    def _report_problems(self) -> None:
+        for monitor in self._monitors.copy():
+            if findings := monitor(self._record):
+                self._monitors.remove(monitor)
+                text = "\n".join(render(each, self._record) for each in findings)
+                self._console.print(
+                    f"\n{text}\nThe test is still running. Press Ctrl-C to stop it.\n"
+                )
+                self._console.flush()
 
     def line(self, elapsed: int, faults: str) -> str:
         """Returns the progress line, `elapsed` ns into the run."""

@@ -1,7 +1,7 @@
 """Runs one test: setup, operations under faults, recovery, and final reads."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -37,36 +37,27 @@ from workbench.run.validation import Validator, setup_failure
 from workbench.workloads import check_history, client_timeout, workload_of
 from workbench.workloads.workload import Extras, Invocation, Worker
 
-Background = Callable[[], Coroutine[Any, Any, None]]
-
 MAX_RECORDED_TIMEOUTS = 200
 MAX_BURST_SECONDS = 0.5  # a burst holds at most this many seconds' worth of operations
 MAX_LAG_SECONDS = 0.1  # operations that are further behind schedule are skipped
 
 
-def run_test(
-    record: Record, observer: Observer | None = None, background: Background | None = None
-) -> Verdict:
-    """Runs the test described by `record.options`, fills in `record`, and checks the history.
-
-    `background()` starts with the first operation, and is cancelled when the test ends.
-    """
+def run_test(record: Record, observer: Observer | None = None) -> Verdict:
+    """Runs the test described by `record.options`, fills in `record`, and checks the history."""
     observer = observer or Observer()
-    execute(record, observer, background)
+    execute(record, observer)
     observer.on_analysis()
     return check_run(record)
 
 
-def execute(
-    record: Record, observer: Observer | None = None, background: Background | None = None
-) -> None:
+def execute(record: Record, observer: Observer | None = None) -> None:
     """Like `run_test`, but does not check the history.
 
     If the run stops early, the reason is stored in `record.metadata` instead of being raised.
     """
 
     async def main() -> None:  # a Runner can only be created on the event loop
-        await Runner(record, observer or Observer(), background).run()
+        await Runner(record, observer or Observer()).run()
 
     (record.folder / "node-logs").mkdir(parents=True, exist_ok=True)
     metadata, is_simulated = record.metadata, record.options.simulate
@@ -134,10 +125,9 @@ class Runner:
     process. Here the threads are asyncio tasks.
     """
 
-    def __init__(self, record: Record, observer: Observer, background: Background | None) -> None:
+    def __init__(self, record: Record, observer: Observer) -> None:
         options = record.options
-        self._record, self._options = record, options
-        self._observer, self._background = observer, background
+        self._record, self._options, self._observer = record, options, observer
         self._tasks = Tasks()
         self._workload = workload_of(options)(seeded_rng(options.seed, "workload"), options)
         self._network = Network(options, self._on_message)
@@ -193,8 +183,6 @@ class Runner:
         steps = schedule.parse(options.schedule)
         faults = [tasks.start(nemesis.cycle_fault(name, deadline)) for name in options.nemesis]
         tasks.start(self._observer.watch(nemesis.active))
-        if self._background:
-            tasks.start(self._background())
 
         if steps:
             await self._run_schedule([step for step in steps if step.time < options.time_limit])

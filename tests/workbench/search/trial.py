@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from workbench.checkers.elle.checker import EMPTY_GRAPH
 from workbench.clock import SECOND, Stop, cpu_wait
@@ -29,6 +29,7 @@ from workbench.report.summary import describe_failure, results_map
 from workbench.report.trace import Line, build_trace
 from workbench.run.runner import run_test
 from workbench.store.run_files import write_results, write_run
+from workbench.workloads import workload_of
 
 # Classifying failures
 
@@ -98,6 +99,15 @@ MAX_CPU_WAIT_SECONDS = 0.5
 MIN_SECONDS = 0.1  # real nodes cannot reproduce timing that is finer than this
 # The final reads can show these anomalies merely because the nodes had too little time to recover.
 RECOVERY_ANOMALIES = {"errors", "lost", "lost-write", "unseen"}
+# Correct nodes can fail in these ways if they get too little CPU time.
+MISSED_DEADLINES: set[Code] = {
+    "commit-stalled",
+    "elections-failed",
+    "late-reply",
+    "missing-heartbeats",
+    "no-election",
+    "setup-timeout",
+}
 # These options have no effect with --operations, so they are reset to shorten the command.
 GENERATOR_OPTIONS = "rate", "key_count", "max_txn_length", "max_writes_per_key"
 
@@ -124,6 +134,10 @@ class Counterexample(NamedTuple):
         return length, len(to_argv(self.options)), self.options.time_limit, chars
 
 
+# A trial is discarded if it shows neither that the nodes passed nor that they have a bug.
+Outcome = Counterexample | Literal["passed", "discarded"]
+
+
 class TooManyMessages(Stop):
     """The trial is too large to be a useful counterexample."""
 
@@ -137,23 +151,36 @@ class LimitedJournal(Journal):
         super().log(event, message, time)
 
 
-def run_trial(options: Options, folder: Path) -> Counterexample | None:
-    """Runs a trial in the new directory `folder`, which is kept only if the trial fails."""
+def run_trial(options: Options, folder: Path) -> Outcome:
+    """Runs a trial in the new directory `folder`, which is kept only for a counterexample."""
     folder.mkdir()
     record = Record(options, folder, journal=LimitedJournal())
     wait_before = cpu_wait()
+    outcome: Outcome = "discarded"
     with suppress(TooManyMessages):
         with _working_directory(folder):
             run_test(record)
-        # On an overloaded machine, even correct nodes miss real-time deadlines.
         was_starved = not options.simulate and cpu_wait() - wait_before >= MAX_CPU_WAIT_SECONDS
         failure = failure_of(record)
-        if failure and not was_starved and not record.metadata.interruption:
+        if failure and not (was_starved and _depends_on_timing(record, failure)):
             write_run(record)
             write_results(record, results_map(record))
             return _counterexample(record, failure)
+        if not (failure or record.metadata.early_end):
+            outcome = "passed"
     shutil.rmtree(folder, ignore_errors=True)
-    return None
+    return outcome
+
+
+def _depends_on_timing(record: Record, failure: Failure) -> bool:
+    return failure.kind in MISSED_DEADLINES or _depends_on_recovery(record, failure)
+
+
+def _depends_on_recovery(record: Record, failure: Failure) -> bool:
+    if failure.kind != INVALID:
+        return failure.kind == "late-element"
+    has_final_reads = bool(workload_of(record.options).final_operation)
+    return has_final_reads and RECOVERY_ANOMALIES.issuperset(failure.symptoms)
 
 
 @contextmanager
@@ -176,7 +203,6 @@ def _counterexample(record: Record, failure: Failure) -> Counterexample:
     if ops:
         defaults = {name: DEFAULTS[name] for name in GENERATOR_OPTIONS}
         replay = replace(replay, schedule=schedule.dumps(ops), **defaults)
-    is_permanent = record.metadata.early_end or set(failure.symptoms) - RECOVERY_ANOMALIES
     return Counterexample(
         options=record.options,
         folder=record.folder,
@@ -186,7 +212,7 @@ def _counterexample(record: Record, failure: Failure) -> Counterexample:
         ops=ops,
         witness=_witness(record, ops),
         replay=replay,
-        depends_on_recovery=not is_permanent,
+        depends_on_recovery=_depends_on_recovery(record, failure),
     )
 
 

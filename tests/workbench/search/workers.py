@@ -1,6 +1,7 @@
-"""Runs many trials at once, without starving the original test.
+"""Runs many trials at once, without overloading the machine.
 
-Memory and load are read from Linux's /proc. On systems without /proc, trials start at a fixed rate.
+Memory and load are read from Linux's /proc. Without it, there is one trial per core, and further
+trials start at a fixed rate.
 """
 
 from __future__ import annotations
@@ -9,68 +10,77 @@ import os
 import re
 import signal
 import time
-from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
+from collections.abc import Iterator
 from contextlib import suppress
-from multiprocessing import get_context
-from multiprocessing.connection import Connection
-from multiprocessing.context import ForkProcess
+from multiprocessing import active_children, get_context
+from multiprocessing.connection import Connection, wait
 from pathlib import Path
-from weakref import finalize
+from typing import Any
 
 from workbench.clock import STOP_SIGNALS
-from workbench.run.guard import Guard, guard, guards
+from workbench.model.options import Options
+from workbench.run.guard import Guard, guards
+from workbench.search.trial import Outcome, run_trial
 
 PROC = Path("/proc")
+CORES = os.cpu_count() or 1
+FORK = get_context("fork")  # starting a new interpreter would be too slow
 
 # Processes
 
-FORK = get_context("fork")  # starting a new interpreter would be too slow
 
+class Workers:
+    """Processes that run trials in subfolders of `folder`, which `close` removes.
 
-def pool(size: int = 0) -> ProcessPoolExecutor:
-    """Returns a pool of `size` worker processes; by default, one per core."""
-    return ProcessPoolExecutor(size or os.cpu_count(), FORK)
-
-
-class Background:
-    """Runs `work(pipe)` in a child process at idle priority.
-
-    `self.pipe` is the parent's end of the pipe. `stop()` kills the child and all its descendants,
-    and removes `folder`. The same cleanup runs when the parent exits.
+    The standard library's pools can hang if a worker is killed while it sends a result. These
+    workers share no queue, so they can be killed at any time.
     """
 
-    def __init__(self, work: Callable[[Connection], object], folder: Path | None = None) -> None:
-        guard()  # start the guard before forking, so that the child can register with it
-        node_guard = Guard(folder)
-        self.pipe, child_pipe = FORK.Pipe()
-        process = FORK.Process(target=_child_main, args=(work, child_pipe, node_guard))
-        process.start()
-        child_pipe.close()
-        self.stop = finalize(self, _kill, process, node_guard)
+    def __init__(self, folder: Path) -> None:
+        self._folder, self._submitted = folder, 0
+        # The workers keep their nodes' guard alive, so they need a guard of their own.
+        self._worker_guard, self._node_guard = Guard(), Guard(folder)
+        self._idle: list[Connection] = []
+        self.running: dict[Any, object] = {}  # the tag of each trial, by its worker's pipe
 
+    def submit(self, trial: Options, tag: object) -> None:
+        """Starts a trial, in a new worker if none is idle."""
+        if not self._idle:
+            ours, theirs = FORK.Pipe()
+            FORK.Process(target=self._work, args=(theirs,)).start()
+            theirs.close()
+            self._idle.append(ours)
+        pipe = self._idle.pop()
+        self._submitted += 1
+        pipe.send((trial, self._folder / str(self._submitted)))
+        self.running[pipe] = tag
 
-def _child_main(work: Callable[[Connection], object], pipe: Connection, node_guard: Guard) -> None:
-    # Register this process with the parent's guard. The nodes that this process starts are
-    # registered with `node_guard` instead.
-    guard().register_self()
-    guard().detach()
-    guards.append(node_guard)
-    for number in (*STOP_SIGNALS, signal.SIGALRM):
-        signal.signal(number, signal.SIG_DFL)
-    os.environ["PYTHONBREAKPOINT"] = "0"  # there is no terminal for a debugger
-    if hasattr(os, "SCHED_IDLE"):
-        os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
-    work(pipe)
+    def finished(self, timeout: float) -> Iterator[tuple[Outcome, object]]:
+        """Waits up to `timeout` seconds, and yields the outcome and tag of each finished trial."""
+        pipes: list[Any] = wait(self.running, timeout)
+        for pipe in pipes:
+            outcome: Outcome = "discarded"
+            with suppress(EOFError, OSError):  # the worker has died
+                outcome = pipe.recv()
+                self._idle.append(pipe)
+            yield outcome, self.running.pop(pipe)
 
+    def close(self) -> None:
+        """Kills the workers, and then their nodes. The guards do the same if this process dies."""
+        self._worker_guard.close()
+        self._node_guard.close()
+        active_children()  # reaps the workers
 
-def _kill(process: ForkProcess, node_guard: Guard) -> None:
-    """Kills the child and its workers, and then their nodes."""
-    with suppress(ProcessLookupError):  # the child has exited, or has not created its group yet
-        os.killpg(process.pid or 0, signal.SIGKILL)
-    process.kill()
-    process.join()
-    node_guard.close()
+    def _work(self, pipe: Connection) -> None:
+        self._worker_guard.register_self()
+        self._worker_guard.detach()
+        guards.append(self._node_guard)
+        for number in STOP_SIGNALS:
+            signal.signal(number, signal.SIG_DFL)
+        os.environ["PYTHONBREAKPOINT"] = "0"  # there is no terminal for a debugger
+        with suppress(EOFError, OSError):  # the search has ended, or the disk is full
+            while True:
+                pipe.send(run_trial(*pipe.recv()))
 
 
 # Memory and CPU
@@ -98,8 +108,8 @@ class Throttle:
     def admit(self, running: int, is_urgent: bool) -> bool:
         """Returns whether another trial may start, and if so, counts it as started.
 
-        A trial is always admitted if no other is running. An urgent trial does not wait for an idle
-        core.
+        A trial is always admitted if no other is running. Neither an urgent trial nor the first
+        one for each core waits for an idle core.
         """
         used = self._initially_available - _available_memory()
         elapsed = time.monotonic() - self._last_admitted_at
@@ -108,7 +118,8 @@ class Throttle:
         trials_are_small = self._admitted > 1 and self._trial_bytes < LARGE_TRIAL_BYTES
         has_settled = trials_are_small or elapsed > SETTLE_SECONDS
         has_memory = has_settled and used + self._trial_bytes < MEMORY_BUDGET
-        has_cpu = is_urgent or elapsed > BUSY_INTERVAL_SECONDS or _has_idle_core()
+        is_due = is_urgent or running < CORES or elapsed > BUSY_INTERVAL_SECONDS
+        has_cpu = is_due or _has_idle_core()
         if running and not (has_memory and has_cpu):
             return False
         self._admitted += 1
@@ -119,7 +130,7 @@ class Throttle:
 def _has_idle_core() -> bool:
     with suppress(OSError):
         runnable, _ = (PROC / "loadavg").read_text().split()[3].split("/")
-        return int(runnable) <= (os.cpu_count() or 1)  # the count includes this process
+        return int(runnable) <= CORES  # the count includes this process
     return False
 
 
