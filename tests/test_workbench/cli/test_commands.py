@@ -325,9 +325,9 @@ def test_failure_to_create_the_run_folder_reports_its_path(folder: Path) -> None
 
 @pytest.mark.parametrize("args", [SHORT, ["check", "nowhere"], ["test", "--help"]])
 def test_a_write_error_on_stdout_is_reported_in_one_line(args: list[str], folder: Path) -> None:
-    with open("/dev/full", "wb") as full:
-        status, _, stderr = maelstrom(folder, *args, stdout=full)
-    assert (status, stderr) == (255, ["maelstrom: stdout: No space left on device"])
+    with open(os.devnull, "rb") as read_only:
+        status, _, stderr = maelstrom(folder, *args, stdout=read_only)
+    assert (status, stderr) == (255, ["maelstrom: stdout: Bad file descriptor"])
     assert args is not SHORT or (folder / "store" / "latest" / "results.edn").exists()
 
 

@@ -49,8 +49,8 @@ REAL_OPEN, REAL_CONNECT, REAL_BREAKPOINT_HOOK = open, sqlite3.connect, sys.break
 # nothing, because killing a process leaves the operating system's page cache intact.
 FILE_OPERATIONS: dict[str, Callable[..., object]] = {
     **{name: getattr(os, name) for name in ("pwrite", "ftruncate", "rename", "replace")},
-    "fsync": lambda file: None,
-    "fdatasync": lambda file: None,
+    # macOS has no fdatasync.
+    **{name: lambda file: None for name in ("fsync", "fdatasync") if hasattr(os, name)},
 }
 
 

@@ -15,7 +15,7 @@ USE_TIMERS = (
 )
 CRLF_HINT = (
     "The #! line ends in CRLF, so the CR becomes part of the interpreter's name. Convert the line "
-    "endings: sed -i 's/\\r$//' {program:shell}"
+    "endings: perl -pi -e 's/\\r$//' {program:shell}"
 )
 FIELD_TYPES = {"src": "a string", "dest": "a string", "body": "an object", "id": "an integer"}
 
