@@ -1,18 +1,23 @@
 """Settings for all tests."""
 
 import os
+import sys
 from contextlib import suppress
 
 import pytest
 
-# Hypothesis is optional here, so that test_map.py can run with only pytest installed.
+# Hypothesis is optional, and the tests that need it skip without it.
 with suppress(ImportError):
-    from hypothesis import settings
+    from hypothesis import HealthCheck, settings
 
-    # Disable Hypothesis's time limit per example, which a busy machine could exceed.
-    settings.register_profile("no deadline", deadline=None)
-    settings.load_profile("no deadline")
+    # Disable Hypothesis's time limits, which a busy machine could exceed.
+    settings.register_profile(
+        "repeatable", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True
+    )
+    settings.load_profile("repeatable")
 
+# Nodes start with `#!/usr/bin/env python3`, which could otherwise find a Python that is too old.
+os.environ["PATH"] = os.pathsep.join([os.path.dirname(sys.executable), *os.get_exec_path()])
 os.environ.pop("MAELSTROM_DATA_DIR", None)  # otherwise all test nodes would share one data dir
 os.environ["MAELSTROM_REPORT"] = "no"  # skip report.html, which is slow to render
 

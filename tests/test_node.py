@@ -15,8 +15,6 @@ from functools import partial
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from node import TURN_GAP, Body, Message, Node, RPCError
 from support import ROOT
@@ -223,31 +221,33 @@ def test_a_request_that_cannot_be_parsed_is_logged_and_skipped(value: bytes) -> 
     assert world.call("n1", {"type": "x"}) == {"type": "x_ok"}
 
 
-ANYTHING = st.recursive(
-    st.none() | st.booleans() | st.integers(-(10**30), 10**30) | st.floats() | st.text(),
-    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(), inner, max_size=3),
-    max_leaves=8,
-)
-FIELDS = {name: ANYTHING for name in ("key", "value", "from", "to", "msg_id", "in_reply_to")}
-TYPES = st.sampled_from(["init", "read", "write", "cas", "txn", "error"]) | ANYTHING
-BODIES = st.fixed_dictionaries({}, optional={"type": TYPES, **FIELDS}) | ANYTHING
-MESSAGES = st.fixed_dictionaries(
-    {}, optional={"src": st.just("c1") | ANYTHING, "dest": ANYTHING, "body": BODIES}
-)
-LINES = (MESSAGES | ANYTHING).map(json.dumps).map(str.encode) | st.binary(max_size=40)
+def test_the_server_survives_arbitrary_input() -> None:
+    hypothesis = pytest.importorskip("hypothesis", reason="Hypothesis is not installed")
+    st = hypothesis.strategies
+    anything = st.recursive(
+        st.none() | st.booleans() | st.integers(-(10**30), 10**30) | st.floats() | st.text(),
+        lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(), inner, max_size=3),
+        max_leaves=8,
+    )
+    fields = {name: anything for name in ("key", "value", "from", "to", "msg_id", "in_reply_to")}
+    types = st.sampled_from(["init", "read", "write", "cas", "txn", "error"]) | anything
+    bodies = st.fixed_dictionaries({}, optional={"type": types, **fields}) | anything
+    messages = st.fixed_dictionaries(
+        {}, optional={"src": st.just("c1") | anything, "dest": anything, "body": bodies}
+    )
+    any_line = (messages | anything).map(json.dumps).map(str.encode) | st.binary(max_size=40)
 
+    def survives(lines: list[bytes]) -> None:
+        world = World()
+        world.run("n1", ROOT / "raft.py", "--unreplicated")
+        world.init()
+        world.nodes["n1"].read(b"\n".join(lines))
+        world.inbox.clear()
+        assert world.call("n1", {"type": "write", "key": 1, "value": 2}) == {"type": "write_ok"}
+        assert world.call("n1", {"type": "read", "key": 1})["value"] == 2
+        assert "Traceback" not in "".join(world.nodes["n1"].log_lines)
 
-@given(st.lists(LINES, max_size=20))
-@settings(max_examples=100, derandomize=True)
-def test_the_server_survives_arbitrary_input(lines: list[bytes]) -> None:
-    world = World()
-    world.run("n1", ROOT / "raft.py", "--unreplicated")
-    world.init()
-    world.nodes["n1"].read(b"\n".join(lines))
-    world.inbox.clear()
-    assert world.call("n1", {"type": "write", "key": 1, "value": 2}) == {"type": "write_ok"}
-    assert world.call("n1", {"type": "read", "key": 1})["value"] == 2
-    assert "Traceback" not in "".join(world.nodes["n1"].log_lines)
+    hypothesis.given(st.lists(any_line, max_size=20))(survives)()
 
 
 # Turns

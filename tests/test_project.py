@@ -34,22 +34,18 @@ NODES = (ROOT / "tests" / "nodes" / "README.md").read_text()
 COMMAND = r"^    \./maelstrom (test|check) (.*)$"
 FILE = r"[Ss]ave (?:this|it) as `([^`]+)`.*\n\n```\w+\n([^`]*)```"
 API_EXAMPLE = r"^\| [^|]* \| `((?:node|raise|body|print)\b[^`]*)` \|"
-PARALLEL_COMMANDS = 8  # may exceed the core count, since the commands are mostly idle
 BUG_FLAGS = ("--unreplicated", "no-retry")  # a command with one of these is expected to fail
 
 
 def run(folder: Path, command: str) -> tuple[int, str]:
-    """Runs a README command, shortened to save time. Returns its exit status and output."""
+    """Runs a README command, shortened to save time. Returns its exit status and output.
+
+    It is simulated, so that the load of the machine cannot change the verdict.
+    """
     args, dashes, node_args = command.partition(" -- ")
-    if args.startswith("test") and "--help" not in args and "no-retry" not in node_args:
-        args += " --time-limit 2"  # overrides any earlier --time-limit
-    if "no-retry" in node_args or "--node-count 25" in args:  # too slow with real processes
-        args += " --simulate --seed 1"
-    if "lin-kv" in args and args.startswith("test"):
-        # The run is invalid unless at least one cas succeeds, so send more requests.
-        args += " --rate 100"
-        if "--nemesis" in args:  # with faults, it takes longer for a cas to succeed
-            args += " --time-limit 20 --simulate --seed 1"
+    if args.startswith("test"):
+        seconds = 10 if "lin-kv" in args or node_args else 2  # a cas must succeed, or a bug show
+        args += f" --simulate --seed 1 --time-limit {seconds}"
     argv = [sys.executable, "maelstrom", *shlex.split(args + dashes + node_args)]
     done = subprocess.run(
         argv,
@@ -75,7 +71,7 @@ def test_the_commands_in_the_readmes_work(tmp_path: Path) -> None:
     # Skip the command that needs a compiled Go node; test_the_go_example_works covers that node.
     tests = [command for command in commands if "--bin echo/node" not in command]
     assert len(tests) >= 17
-    with ThreadPoolExecutor(PARALLEL_COMMANDS) as pool:
+    with ThreadPoolExecutor(os.cpu_count()) as pool:
         for command, (status, out) in zip(
             tests, pool.map(lambda command: run(folder, command), tests), strict=True
         ):
@@ -99,9 +95,8 @@ def test_the_front_page_gives_the_lines_of_each_part() -> None:
     assert re.findall(r"^\| (\S+raft.py#\S+) \|", FRONT_PAGE, re.MULTILINE) == rows
 
 
+@pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")
 def test_the_go_example_works(tmp_path: Path) -> None:
-    if not shutil.which("go"):
-        pytest.skip("go is not installed")
     (text,) = re.findall(r"```go\n([^`]*)```", MANUAL)
     (build,) = re.findall(r"^    \(cd echo && (.*)\)$", MANUAL, re.MULTILINE)
     (tmp_path / "main.go").write_text(text)
@@ -112,6 +107,7 @@ def test_the_go_example_works(tmp_path: Path) -> None:
     assert status == 0, out
 
 
+@pytest.mark.skipif(not shutil.which("node"), reason="Node.js is not installed")
 def test_the_javascript_example_works(tmp_path: Path) -> None:
     args = f"test -w echo --bin {ROOT}/tests/nodes/echo.js --node-count 1 --time-limit 0.1"
     status, out, _ = maelstrom(tmp_path, *args.split(), "--operations", '[0 0 :echo "a"]')
@@ -165,14 +161,44 @@ def make(folder: Path, *args: str) -> str:
     environment = {**inherited, "MAELSTROM": "workbench"}
     command = ["make", *args]
     return subprocess.run(
-        command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, check=True
+        command, cwd=folder, env=environment, capture_output=True, text=True, check=True
     ).stdout
 
 
 def test_make_lists_its_targets(tmp_path: Path) -> None:
     targets = [line.split()[1] for line in make(tmp_path).splitlines()]
-    expected = "help run test check expected why model soak bench maelstrom real clean"
+    expected = "help run test test-tools check expected why model soak bench maelstrom real clean"
     assert targets == expected.split()
+
+
+def test_each_test_belongs_to_one_of_the_two_targets(pytestconfig: pytest.Config) -> None:
+    others = re.findall(r"^TOOL_TESTS = (.*)", (ROOT / "Makefile").read_text(), re.MULTILINE)[0]
+    targets = [ROOT / name for name in [*pytestconfig.getini("testpaths"), *others.split()]]
+    for path in (ROOT / "tests").rglob("test_*.py"):
+        assert sum(path.is_relative_to(target) for target in targets) == 1, path
+
+
+def test_make_test_installs_nothing_if_python_has_pytest(tmp_path: Path) -> None:
+    assert "--version" in make(tmp_path, "test", f"PYTHON={sys.executable}", "ARGS=--version")
+    assert not (tmp_path / ".venv").exists()
+
+
+@pytest.mark.parametrize(
+    ("script", "error", "line_count"),
+    [
+        ("exit 1", "Python 3.10 or newer is required", 1),
+        # Debian's venv creates the folder before it fails. The second line is make's own.
+        ('case "$2" in venv) mkdir .venv; exit 1;; *pytest*) exit 1;; esac', "python3-venv", 2),
+    ],
+)
+def test_make_test_explains_an_unusable_python_and_leaves_no_venv(
+    script: str, error: str, line_count: int, tmp_path: Path
+) -> None:
+    python = runnable(tmp_path / "fake", f"#!/bin/sh\n{script}\n")
+    with pytest.raises(subprocess.CalledProcessError) as caught:
+        make(tmp_path, "test", f"PYTHON={python}")
+    assert error in caught.value.stderr and caught.value.stderr.count("\n") == line_count
+    assert not (tmp_path / ".venv").exists()
 
 
 def test_make_run_needs_no_packages(tmp_path: Path) -> None:

@@ -23,6 +23,16 @@ jobs:
           python-version: ${{ matrix.python-version }}
       - run: bash .ci/run
 
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - run: make test
+
   maelstrom:
     runs-on: ubuntu-latest
     timeout-minutes: 20

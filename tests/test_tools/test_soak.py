@@ -11,7 +11,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from distributed import LocalCluster
 
 from support import ROOT
 from support.terminal import ENVIRONMENT, maelstrom, runnable
@@ -54,8 +53,9 @@ def test_a_mutant_is_caught_and_the_printed_command_reproduces_it(
 def test_dask_workers_run_the_seeds_even_if_one_of_them_is_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    distributed = pytest.importorskip("distributed", reason="Dask is not installed")
     monkeypatch.setenv("PYTHONPATH", f"{ROOT}:{ROOT / 'tests'}")
-    with LocalCluster(  # type: ignore[no-untyped-call]
+    with distributed.LocalCluster(
         n_workers=2, threads_per_worker=1, dashboard_address=None
     ) as cluster:
         args = "--bin", ROOT / "raft.py", "--first", 4, "--seeds", 4

@@ -8,8 +8,6 @@ import pickle
 from typing import Any
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from workbench.model.edn import (
     EDNError,
@@ -123,26 +121,22 @@ def test_dumps_rejects_unsupported_types() -> None:
         dumps([object()])
 
 
-SCALARS = (
-    st.none()
-    | st.booleans()
-    | st.integers()
-    | st.floats(allow_nan=False)
-    | st.text()
-    | st.sampled_from([A, B, Symbol("x")])
-)
-VALUES = st.recursive(
-    SCALARS,
-    lambda inner: st.lists(inner) | st.dictionaries(st.text() | st.just(A), inner),
-    max_leaves=20,
-)
+def test_round_trip() -> None:
+    hypothesis = pytest.importorskip("hypothesis", reason="Hypothesis is not installed")
+    st = hypothesis.strategies
+    names = st.sampled_from([A, B, Symbol("x")])
+    values = st.recursive(
+        st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text() | names,
+        lambda inner: st.lists(inner) | st.dictionaries(st.text() | st.just(A), inner),
+        max_leaves=20,
+    )
 
+    def round_trips(value: Any) -> None:
+        # Compare the text, because 1 == 1.0 == True in Python.
+        assert dumps(loads(dumps(value))) == dumps(value)
+        assert dumps(loads(pretty(value, 20))) == dumps(value)
 
-@given(VALUES)
-def test_round_trip(value: Any) -> None:
-    # Compare the text, because 1 == 1.0 == True in Python.
-    assert dumps(loads(dumps(value))) == dumps(value)
-    assert dumps(loads(pretty(value, 20))) == dumps(value)
+    hypothesis.given(values)(round_trips)()
 
 
 @pytest.mark.parametrize(

@@ -226,16 +226,6 @@ def test_first_node_starts_last_and_its_messages_are_queued(tmp_path: Path) -> N
         assert not problems(record)
         sent = {m.dest: m.sent_at for m in record.messages if m.type == "init"}
         assert sent["n1"] == sent["n2"] < sent["n0"] <= MAX_START_DELAY_SECONDS * SECOND
+        assert sent["n0"] < 0.1 * SECOND  # some nodes set a timer of 100 ms before they have an id
         hellos = [m for m in record.messages if m.type == "hello"]
         assert len(hellos) == 3 and all(message.received_at for message in hellos)
-
-
-def test_init_arrives_before_a_100_ms_timer_fires(tmp_path: Path) -> None:
-    timer = "threading.Timer(0.1, lambda: node_id or os._exit(3)).start()"
-    late = 0
-    for seed in range(20):
-        folder = tmp_path / str(seed)
-        folder.mkdir()
-        args = f"--node-count 3 --rate 0 --time-limit 0.15 --seed {seed}"
-        late += bool(run(folder, node(folder, timer), args).metadata.abort)
-    assert late < 4  # a busy machine may delay a few processes

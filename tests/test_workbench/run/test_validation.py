@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shlex
 import shutil
 import subprocess
@@ -19,6 +20,8 @@ from workbench.cli import main as cli
 from workbench.clock import SECOND
 from workbench.explain import timeouts
 from workbench.model.finding import Code
+from workbench.report.console import Progress
+from workbench.run.cluster import Cluster
 
 NODE = """\
 #!{python}
@@ -44,7 +47,6 @@ for line in sys.stdin:
         {bug}
     print(text, flush=True)
 """
-LATE_START_SEED = "20"  # a seed with which n0 starts almost 40 ms after the others
 # Use --operations rather than --rate, so that both echoes are sent even on a slow machine.
 TWO_ECHOES = (
     "--time-limit",
@@ -177,8 +179,9 @@ def test_hint_for_missing_node_py_works(tmp_path: Path) -> None:
     assert maelstrom(tmp_path, *argv, PYTHONPATH="")[0] == 0
 
 
-def test_crash_on_a_message_before_init_is_explained(tmp_path: Path) -> None:
-    """The node is a shell script, which starts fast enough for n1 to send before n0's init."""
+def test_crash_on_a_message_before_init_is_explained(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     node = runnable(
         tmp_path / "node",
         """\
@@ -189,19 +192,20 @@ case $line in
 *) exit 3 ;;
 esac
 echo '{"src": "n1", "dest": "n0", "body": {"type": "hello"}}'
-sleep 9
+sleep 1000
 """,
     )
-    argv = [
-        "test",
-        "-w",
-        "echo",
-        "--bin",
-        str(node),
-        "--node-count",
-        "2",
-        "--seed",
-        LATE_START_SEED,
-    ]
-    assert maelstrom(tmp_path, *argv)[0] == 255
+    has_sent, start_node = asyncio.Event(), Cluster.start_node
+
+    async def start_n0_after_the_message(cluster: Cluster, node_id: str) -> None:
+        if node_id == "n0":
+            await has_sent.wait()
+        await start_node(cluster, node_id)
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(Cluster, "start_node", start_n0_after_the_message)
+    monkeypatch.setattr(
+        Progress, "on_message", lambda _, event, msg: has_sent.set() if msg["src"] == "n1" else None
+    )
+    assert cli.main(["test", "-w", "echo", "--bin", str(node), "--node-count", "2"]) == 255
     find(saved_findings(tmp_path), "message-before-init", nodes=["n0"], sender="n1")

@@ -1,6 +1,6 @@
 """Tests for the ways in which tutorial.py differs from Maelstrom's tutorial.
 
-test_mutants.py covers its safety rules.
+test_raft/test_mutants.py covers its safety rules.
 """
 
 from __future__ import annotations
