@@ -168,22 +168,23 @@ def test_only_anomalies_in_final_reads_depend_on_recovery(
 
 
 @pytest.mark.parametrize(
-    ("node", "args", "is_kept"),
+    ("node", "args", "wait", "is_kept"),
     [
-        ("lin_kv_proxy", "-w lin-kv -- seq-kv", True),
-        ("echo", "-w echo -- late", True),
-        ("broadcast", "-w broadcast -- no-gossip", False),
+        ("lin_kv_proxy", "-w lin-kv -- seq-kv", 9, True),
+        ("echo", "-w echo -- late", 9, True),
+        ("broadcast", "-w broadcast -- no-gossip", 9, False),
+        ("broadcast", "-w broadcast -- no-gossip", 1, True),  # the nodes have 10 s to recover
     ],
 )
 def test_a_starved_trial_is_kept_only_if_no_timing_can_explain_its_failure(
-    node: str, args: str, is_kept: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    node: str, args: str, wait: int, is_kept: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def run_in_virtual_time(record: Record) -> None:
         record.known_options = replace(record.options, simulate=True)
         run_test(record)
 
     monkeypatch.setattr(trial_module, "run_test", run_in_virtual_time)
-    monkeypatch.setattr(trial_module, "cpu_wait", count().__next__)
+    monkeypatch.setattr(trial_module, "cpu_wait", count(0, wait).__next__)
     command = f"--bin {ROOT}/tests/nodes/{node}.py --seed 1 --time-limit 10 --rate 20 {args}"
     outcome = run_trial(flags.parse(shlex.split(command)), tmp_path / "trial")
     assert isinstance(outcome, Counterexample) if is_kept else outcome == "discarded"

@@ -160,9 +160,9 @@ def run_trial(options: Options, folder: Path) -> Outcome:
     with suppress(TooManyMessages):
         with _working_directory(folder):
             run_test(record)
-        was_starved = not options.simulate and cpu_wait() - wait_before >= MAX_CPU_WAIT_SECONDS
+        wait = 0 if options.simulate else cpu_wait() - wait_before
         failure = failure_of(record)
-        if failure and not (was_starved and _depends_on_timing(record, failure)):
+        if failure and not _could_be_starvation(record, failure, wait):
             write_run(record)
             write_results(record, results_map(record))
             return _counterexample(record, failure)
@@ -172,8 +172,11 @@ def run_trial(options: Options, folder: Path) -> Outcome:
     return outcome
 
 
-def _depends_on_timing(record: Record, failure: Failure) -> bool:
-    return failure.kind in MISSED_DEADLINES or _depends_on_recovery(record, failure)
+def _could_be_starvation(record: Record, failure: Failure, wait: float) -> bool:
+    """Whether correct nodes could fail like this, in a trial that waited so long for a CPU."""
+    if _depends_on_recovery(record, failure):
+        return wait >= record.options.recovery / 2
+    return failure.kind in MISSED_DEADLINES and wait >= MAX_CPU_WAIT_SECONDS
 
 
 def _depends_on_recovery(record: Record, failure: Failure) -> bool:
