@@ -14,6 +14,7 @@ SHA256 = 301ec71d6b12af0d765edb413f5cf5aa1046b5609bd4e31376a0b549548e5799
 
 # Not empty if $(PYTHON) can run this code.
 can_run = $(shell $(PYTHON) -c '$(1)' >/dev/null 2>&1 && echo yes)
+IS_RECENT = import sys; assert sys.hexversion >= 0x30A0000
 HAS_PYTEST := $(call can_run,import pytest; assert pytest.version_tuple[0] >= 7)
 
 .PHONY: help run test test-tools check expected why model soak bench maelstrom real clean python
@@ -27,7 +28,7 @@ run:  ## run three nodes under partitions for ten seconds
 
 test: python $(if $(HAS_PYTEST),,.venv/pytest)  ## test the store: Map, node.py and raft.py
 ifdef HAS_PYTEST
-	$(PYTHON) -m pytest $(if $(call can_run,import xdist),$(PARALLEL)) $(ARGS)
+	$(PYTHON) -m pytest $(if $(call can_run,import xdist.scheduler.worksteal),$(PARALLEL)) $(ARGS)
 else
 	.venv/bin/python -m pytest $(PARALLEL) $(ARGS)
 endif
@@ -72,12 +73,13 @@ clean:  ## remove .venv and caches; keep store/ and .maelstrom/
 	find . -name __pycache__ -prune -exec rm -r {} +
 
 python:
-	@$(if $(call can_run,import sys; assert sys.hexversion >= 0x30A0000),:,$(error Python 3.10 \
+	@$(if $(call can_run,$(IS_RECENT)),:,$(error Python 3.10 \
 	    or newer is required, and $(PYTHON) is older or missing. Try: make PYTHON=python3.12 \
 	    $(MAKECMDGOALS)))
 
 .venv/created: | python
-	@$(PYTHON) -m venv --clear .venv || { rm -rf .venv; \
+	@.venv/bin/python -c 'import pip; $(IS_RECENT)' 2>/dev/null || \
+	    $(PYTHON) -m venv --clear .venv || { rm -rf .venv; \
 	    echo 'Cannot create .venv. On Debian or Ubuntu, install python3-venv.' >&2; exit 1; }
 	@touch $@
 

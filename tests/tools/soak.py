@@ -18,9 +18,9 @@ import sys
 import tempfile
 import time
 import traceback
-from collections import Counter
-from concurrent.futures import Executor, ProcessPoolExecutor
-from concurrent.futures.process import BrokenProcessPool
+from collections import Counter, deque
+from collections.abc import Generator
+from contextlib import closing
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -28,16 +28,15 @@ from typing import NamedTuple
 
 from support import ROOT
 from workbench.cli import flags
-from workbench.cli.flags import CRASH_STATUS, Parser, count, number
+from workbench.cli.flags import Parser, count, number
 from workbench.clock import Interrupted, interruptible, seeded_rng
 from workbench.model.history import client_events, outcome
 from workbench.model.options import Options
 from workbench.model.record import Record
 from workbench.report.console import RED, Console
-from workbench.run.guard import guard
 from workbench.run.runner import run_test
 from workbench.search.trial import describe, strict_failure_of
-from workbench.search.workers import FORK
+from workbench.search.workers import CORES, Workers
 
 # Each profile is a template for the command line. `x|y` picks one of the alternatives at random,
 # and a value that ends in `?` is included half of the time.
@@ -171,24 +170,29 @@ def run_in_subprocess(binary: str, seed: int) -> SeedResult:
     return SeedResult(*json.loads(done.stdout))
 
 
-def local_executor(size: int | None) -> Executor:
-    """Returns a pool of processes that ignore Ctrl-C, and do not outlive this process."""
-    pool_guard = guard()
+def run_locally(binary: str, seeds: range, size: int) -> Generator[SeedResult, None, None]:
+    """Yields the results of the seeds as they finish, running `size` of them at a time."""
 
-    def start_worker() -> None:
-        pool_guard.register_self()
-        pool_guard.detach()
+    def run(seed: int, path: Path) -> SeedResult:
+        tempfile.tempdir = str(path.parent)  # which is removed even if the worker is killed
+        return run_seed(binary, seed)
 
-    return ProcessPoolExecutor(size, FORK, start_worker)
+    waiting = deque(seeds)
+    with closing(Workers(Path(tempfile.mkdtemp()), run)) as workers:
+        while waiting or workers.running:
+            while waiting and len(workers.running) < size:
+                workers.submit(seed := waiting.popleft(), tag=seed)
+            for result, seed in workers.finished(timeout=None):
+                yield result or SeedResult(seed, kind="worker-died", description="its worker died")
 
 
-def dask_executor(address: str) -> Executor:
-    """Returns an executor for the Dask scheduler at `address`. Exits if it cannot connect."""
+def run_on_dask(binary: str, seeds: range, address: str) -> Generator[SeedResult, None, None]:
+    """Yields the results from the Dask scheduler at `address`. Exits if it cannot connect."""
     try:
-        executor: Executor = import_module("distributed").Client(address).get_executor()
+        executor = import_module("distributed").Client(address).get_executor()
     except (ImportError, OSError, ValueError) as error:
         sys.exit(f"soak: --dask {address}: {error} (--dask requires `pip install distributed`)")
-    return executor
+    yield from executor.map(partial(run_in_subprocess, binary), seeds)
 
 
 def main(argv: list[str]) -> int:
@@ -213,6 +217,7 @@ def main(argv: list[str]) -> int:
     add(
         "--workers",
         type=count,
+        default=CORES,
         metavar="N",
         help="number of processes; default: one per core",
     )
@@ -237,11 +242,14 @@ def main(argv: list[str]) -> int:
         done = f"{operations:,} operations, {share:.1%} served"
         return f"{ran:,} of {args.seeds:,} seeds, {pace:,.0f} per minute, {done}"
 
-    executor = dask_executor(args.dask) if args.dask else local_executor(args.workers)
-    run = partial(run_in_subprocess if args.dask else run_seed, args.bin)
+    seeds = range(args.first, args.first + args.seeds)
+    if args.dask:
+        results = run_on_dask(args.bin, seeds, args.dask)
+    else:
+        results = run_locally(args.bin, seeds, args.workers)
     try:
-        with interruptible():
-            for result in executor.map(run, range(args.first, args.first + args.seeds)):
+        with interruptible(), closing(results):
+            for result in results:
                 ran, operations = ran + 1, operations + result.operations
                 served += result.served
                 coverage.update(result.coverage)
@@ -257,15 +265,10 @@ def main(argv: list[str]) -> int:
     except Interrupted as interrupt:
         console.print(f"Stopped by {interrupt}")
         exit_status = 130
-    except BrokenProcessPool:
-        console.print("A worker was killed, perhaps for lack of memory. Try fewer --workers.", RED)
-        exit_status = CRASH_STATUS
-    if not args.dask:
-        executor.shutdown(cancel_futures=True)
     console.progress("")
     console.print(progress())
-    for kind, seeds in failed.most_common():
-        console.print(f"{seeds:>6} failed: {kind}", RED)
+    for kind, total in failed.most_common():
+        console.print(f"{total:>6} failed: {kind}", RED)
     if ran and not failed:
         console.print("No seed failed.")
     is_covered = True

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+import signal
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 from dataclasses import replace
 from itertools import chain, count, repeat
 from pathlib import Path
@@ -15,6 +18,7 @@ import pytest
 
 from support import ROOT
 from support.simulated import ECHO, simulate
+from support.terminal import runnable
 from workbench.cli import flags
 from workbench.model import schedule
 from workbench.model.options import Options, to_argv
@@ -190,6 +194,26 @@ def test_a_starved_trial_is_kept_only_if_no_timing_can_explain_its_failure(
     assert isinstance(outcome, Counterexample) if is_kept else outcome == "discarded"
 
 
+def test_a_trial_whose_nodes_do_not_start_is_discarded(tmp_path: Path) -> None:
+    node = runnable(tmp_path / "node", "#!/bin/sh\nexit 1\n")
+    assert run_trial(flags.parse(["--bin", str(node)]), tmp_path / "trial") == "discarded"
+
+
+def test_workers_survive_the_death_of_an_idle_worker(tmp_path: Path) -> None:
+    with closing(workers.Workers[str, int](tmp_path, lambda job, path: os.getpid())) as pool:
+
+        def run() -> int | None:
+            pool.submit("job", "tag")
+            ((result, _),) = pool.finished(timeout=None)
+            return result
+
+        pid = run()
+        assert pid
+        os.kill(pid, signal.SIGKILL)
+        os.waitpid(pid, 0)
+        assert run() is None and run()
+
+
 # Shrinking
 
 
@@ -224,7 +248,7 @@ def test_the_shrinker_postpones_trials_and_then_retries_all_with_new_seeds() -> 
 # The engine
 
 
-class InlineWorkers(workers.Workers):
+class InlineWorkers(workers.Workers[Options, Outcome]):
     """Runs each trial in this process, which makes the search deterministic."""
 
     def __init__(self, folder: Path, run: Callable[[Options, Path], Outcome]) -> None:
@@ -235,7 +259,7 @@ class InlineWorkers(workers.Workers):
         self._outcome = self._run(trial, self._folder / str(next(self._numbers)))
         self.running[0] = tag
 
-    def finished(self, timeout: float) -> Iterator[tuple[Outcome, object]]:
+    def finished(self, timeout: float | None) -> Iterator[tuple[Outcome, object]]:
         yield self._outcome, self.running.pop(0)
 
 

@@ -343,8 +343,6 @@ class Runner:
         client = self._clients[thread] if isinstance(thread, int) else None
         self._record.metadata.clients.append(client.client_id if client else "")
         self._record.metadata.requests.append(client.request_id if client else -1)
-        # Append the event last, so that a concurrent reader never sees an event whose client id has
-        # not been recorded yet.
         self._record.history.append(op)
         self._observer.on_op(thread, op)
         return op

@@ -16,7 +16,7 @@ from workbench.report import trace
 from workbench.report.console import Console
 from workbench.report.html import page
 from workbench.search.engine import RERUNS, Engine
-from workbench.search.trial import Counterexample, failure_of, truncated
+from workbench.search.trial import Counterexample, failure_of, run_trial, truncated
 from workbench.search.workers import Workers
 from workbench.store import run_files
 
@@ -50,9 +50,13 @@ def search(
     example = None
     # The verdict must be printed even if the disk is full, or the program has been deleted. The
     # trials' path is short, because nodes may create Unix sockets, whose path length is limited.
-    with suppress(OSError), closing(Workers(Path(tempfile.mkdtemp(prefix="trial-")))) as workers:
+    with (
+        suppress(OSError),
+        closing(Workers(Path(tempfile.mkdtemp(prefix="trial-")), run_trial)) as workers,
+    ):
         if example := engine.run(workers, seconds, is_skipped):
-            shutil.copytree(example.folder, folder)
+            with suppress(shutil.Error):  # it copies all else, but not a socket
+                shutil.copytree(example.folder, folder)
             page.write(folder)
 
     if not example:
@@ -73,7 +77,7 @@ def _can_search(record: Record) -> bool:
     options, interruption = record.options, record.metadata.interruption
     if interruption and not (interruption.details["by"] == "SIGINT" and failure_of(record)):
         return False
-    return run_files.wants_report() and options.rate > 0 and not options.may_reject_everything
+    return run_files.wants_report() and bool(record.steps) and not options.may_reject_everything
 
 
 def format_counterexample(example: Counterexample, original_folder: Path) -> str:

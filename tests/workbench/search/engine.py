@@ -18,7 +18,7 @@ from random import Random
 from workbench.model.options import Options
 from workbench.search.generate import as_trial, can_simulate_trials, generate
 from workbench.search.shrink import Shrinker
-from workbench.search.trial import INVALID, Counterexample, Failure, Outcome
+from workbench.search.trial import Counterexample, Failure, Outcome
 from workbench.search.workers import Throttle, Workers
 from workbench.workloads import WORKLOADS
 
@@ -71,7 +71,7 @@ class Engine:
         self._minimal_op_count = -1
 
     def run(
-        self, workers: Workers, seconds: float, is_skipped: Callable[[], bool]
+        self, workers: Workers[Options, Outcome], seconds: float, is_skipped: Callable[[], bool]
     ) -> Counterexample | None:
         """Searches until it has a minimal counterexample, time runs out, or `is_skipped()`."""
         deadline, throttle = time.monotonic() + seconds, Throttle()
@@ -83,7 +83,7 @@ class Engine:
                 self._trial_count += 1
             timeout = 0 if is_admitted and self._rerun_queue else POLL_SECONDS
             for outcome, origin in workers.finished(timeout):
-                self._on_trial_done(outcome, origin)
+                self._on_trial_done(outcome or "discarded", origin)
         return self._best or self._fallback()
 
     def is_minimal(self) -> bool:
@@ -176,7 +176,7 @@ class Engine:
                 self._rerun_queue.append(origin)
             return
         self.checked_count += 1
-        if isinstance(outcome, Counterexample) and self._is_relevant(outcome):
+        if isinstance(outcome, Counterexample):
             self._on_counterexample(outcome)
         if isinstance(origin, Candidate):
             origin.reruns.append(outcome)
@@ -213,14 +213,6 @@ class Engine:
             self._shrinker = None
 
     # Evaluating counterexamples
-
-    def _is_relevant(self, example: Counterexample) -> bool:
-        """Whether a failure is worth shrinking.
-
-        A node that fails before serving any request is ignored, because the original test reports
-        that failure.
-        """
-        return example.failure.kind == INVALID or bool(example.ops)
 
     def _is_unconfirmed(self, example: Counterexample) -> bool:
         """Whether a shortcut could have caused the failure."""

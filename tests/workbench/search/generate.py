@@ -30,7 +30,10 @@ ORIGINAL_LOAD_PROBABILITY = 0.5  # some bugs need the original cluster size and 
 FAULT_PROBABILITY = 0.8
 IDLE_PROBABILITY = 0.3  # some bugs appear only if clients are mostly idle during a fault
 
-SPAWNS_PROCESSES = re.compile(rb"\b(fork|set(sid|pgrp|pgid)|system|subprocess|multiprocessing)\b")
+# A simulation would run these for real, inside a worker.
+NOT_SIMULATED = re.compile(
+    rb"\b(socket|fork|set(sid|pgrp|pgid)|system|subprocess|multiprocessing)\b"
+)
 
 
 def as_trial(original: Options) -> Options:
@@ -60,7 +63,7 @@ def can_simulate_trials(original: Options) -> bool:
     return (
         not original.simulate
         and can_be_simulated(original.bin)
-        and not SPAWNS_PROCESSES.search(original.bin.read_bytes())
+        and not NOT_SIMULATED.search(original.bin.read_bytes())
     )
 
 

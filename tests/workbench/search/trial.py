@@ -161,7 +161,9 @@ def run_trial(options: Options, folder: Path) -> Outcome:
         with _working_directory(folder):
             run_test(record)
         wait = 0 if options.simulate else cpu_wait() - wait_before
-        failure = failure_of(record)
+        # The original test's nodes did start. These may have found their port taken by a trial.
+        did_not_start = record.metadata.abort and not record.steps
+        failure = None if did_not_start else failure_of(record)
         if failure and not _could_be_starvation(record, failure, wait):
             write_run(record)
             write_results(record, results_map(record))

@@ -10,17 +10,15 @@ import os
 import re
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from multiprocessing import active_children, get_context
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from workbench.clock import STOP_SIGNALS
-from workbench.model.options import Options
 from workbench.run.guard import Guard, guards
-from workbench.search.trial import Outcome, run_trial
 
 PROC = Path("/proc")
 CORES = os.cpu_count() or 1
@@ -29,22 +27,26 @@ FORK = get_context("fork")  # starting a new interpreter would be too slow
 # Processes
 
 
-class Workers:
-    """Processes that run trials in subfolders of `folder`, which `close` removes.
+Job = TypeVar("Job")
+Result = TypeVar("Result")
+
+
+class Workers(Generic[Job, Result]):
+    """Processes that call `run(job, path)`, each time with a new path in `folder`.
 
     The standard library's pools can hang if a worker is killed while it sends a result. These
     workers share no queue, so they can be killed at any time.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self._folder, self._submitted = folder, 0
+    def __init__(self, folder: Path, run: Callable[[Job, Path], Result]) -> None:
+        self._folder, self._run, self._submitted = folder, run, 0
         # The workers keep their nodes' guard alive, so they need a guard of their own.
         self._worker_guard, self._node_guard = Guard(), Guard(folder)
         self._idle: list[Connection] = []
-        self.running: dict[Any, object] = {}  # the tag of each trial, by its worker's pipe
+        self.running: dict[Any, Any] = {}  # the tag of each job, by its worker's pipe
 
-    def submit(self, trial: Options, tag: object) -> None:
-        """Starts a trial, in a new worker if none is idle."""
+    def submit(self, job: Job, tag: object) -> None:
+        """Starts a job, in a new worker if none is idle."""
         if not self._idle:
             ours, theirs = FORK.Pipe()
             FORK.Process(target=self._work, args=(theirs,)).start()
@@ -52,21 +54,25 @@ class Workers:
             self._idle.append(ours)
         pipe = self._idle.pop()
         self._submitted += 1
-        pipe.send((trial, self._folder / str(self._submitted)))
         self.running[pipe] = tag
+        with suppress(OSError):  # `finished` notices a worker that has died
+            pipe.send((job, self._folder / str(self._submitted)))
 
-    def finished(self, timeout: float) -> Iterator[tuple[Outcome, object]]:
-        """Waits up to `timeout` seconds, and yields the outcome and tag of each finished trial."""
+    def finished(self, timeout: float | None) -> Iterator[tuple[Result | None, Any]]:
+        """Waits up to `timeout` seconds, and yields the result and the tag of each finished job.
+
+        The result is None if the worker has died.
+        """
         pipes: list[Any] = wait(self.running, timeout)
         for pipe in pipes:
-            outcome: Outcome = "discarded"
-            with suppress(EOFError, OSError):  # the worker has died
-                outcome = pipe.recv()
+            result = None
+            with suppress(EOFError, OSError):
+                result = pipe.recv()
                 self._idle.append(pipe)
-            yield outcome, self.running.pop(pipe)
+            yield result, self.running.pop(pipe)
 
     def close(self) -> None:
-        """Kills the workers, and then their nodes. The guards do the same if this process dies."""
+        """Kills the workers and their nodes, and removes the folder. So does this process's end."""
         self._worker_guard.close()
         self._node_guard.close()
         active_children()  # reaps the workers
@@ -78,9 +84,9 @@ class Workers:
         for number in STOP_SIGNALS:
             signal.signal(number, signal.SIG_DFL)
         os.environ["PYTHONBREAKPOINT"] = "0"  # there is no terminal for a debugger
-        with suppress(EOFError, OSError):  # the search has ended, or the disk is full
+        with suppress(EOFError, OSError):  # the parent has exited, or the disk is full
             while True:
-                pipe.send(run_trial(*pipe.recv()))
+                pipe.send(self._run(*pipe.recv()))
 
 
 # Memory and CPU
