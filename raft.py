@@ -358,6 +358,7 @@ class Raft:
 
     def tick(self) -> None:
         """Checks the election timer. The `end_turn` that follows sends any heartbeats."""
+        self.timer.lower_timeout()
         if self.timer.has_expired():
             self.timer.reset()
             self.role.on_timeout()
@@ -545,7 +546,7 @@ class Raft:
             if self.role is role:
                 on_reply(reply["body"])
             else:
-                self.timer.on_late_reply(sent_at, was_leader=isinstance(role, Leader))
+                self.timer.raise_timeout(sent_at)  # it may have given up too early
 
         body = {"type": type, **request._asdict(), "cluster_id": self.cluster_id}
         self.node.rpc(peer, body, receive, timeout=MAX_TIMEOUT)
@@ -663,7 +664,7 @@ class Candidate:
         self.count_votes()  # the node may be alone
 
     def on_vote(self, peer: str, sent_at: float, reply: Body) -> None:
-        self.raft.timer.on_vote(sent_at, self.is_pre_vote)
+        self.raft.timer.raise_timeout(sent_at)
         if reply["vote_granted"]:
             self.votes.add(peer)
             self.count_votes()
@@ -839,7 +840,8 @@ class Leader:
         progress.acked_round = max(progress.acked_round, round)
         progress.pacer.on_reply()
         if self.confirmed_round() > confirmed_before:
-            self.raft.timer.on_majority(sent_at)
+            self.raft.timer.raise_timeout(sent_at)
+            self.raft.timer.reset()
 
     def confirmed_round(self) -> int:
         """Returns the latest round in which a majority is known to have followed this leader."""
@@ -919,11 +921,11 @@ class Leader:
 TICK = 0.04  # between two checks of the timers
 VOTE_RETRY_INTERVAL = 0.3  # between two requests for the same vote
 MIN_TIMEOUT, MAX_TIMEOUT = 0.3, 10.0  # bounds of the election timeout
-RAISED_MINIMUM_DURATION = 120.0  # see `ElectionTimer.on_late_reply`
+TIMEOUT_HALF_LIFE = 10.0  # the election timeout halves in this time, unless a reply raises it
 TIME_SLICE = 0.01  # for applying entries, or for serving reads, in one turn
 
 # In relation to the election timeout
-ROUND_TRIPS_PER_TIMEOUT = 3
+ROUND_TRIPS_PER_TIMEOUT = 2
 HEARTBEATS_PER_TIMEOUT = 3
 UPDATES_PER_TIMEOUT = 40  # at most, to a follower whose reply is pending
 
@@ -932,12 +934,13 @@ class ElectionTimer:
     """Expires one to two timeouts after a reset: at random, so that votes rarely split.
 
     The timeout must be longer than a round trip, and Maelstrom's latency is not known in advance.
-    So candidates and leaders measure it, and followers use their leader's.
+    So candidates and leaders measure it, and followers use their leader's. There is one rule: a
+    slow reply raises the timeout at once, and only time lowers it. A quick reply must not lower it,
+    or one peer that refuses quickly would make a candidate give up on the slow votes that it needs.
     """
 
     def __init__(self, node: Node) -> None:
         self.node, self.timeout = node, MIN_TIMEOUT
-        self.raised_minimum, self.raised_at = MIN_TIMEOUT, -math.inf  # see `on_late_reply`
         self.reset()
 
     def reset(self) -> None:
@@ -954,36 +957,14 @@ class ElectionTimer:
         self.timeout = timeout
         self.reset()
 
-    def on_majority(self, sent_at: float) -> None:
-        """A leader has heard from a majority. It has many samples, so each counts little."""
-        self.timeout += (self.sample(sent_at) - self.timeout) / 8
-        self.reset()
-
-    def on_vote(self, sent_at: float, is_pre_vote: bool) -> None:
-        """A candidate has a reply. A pre-vote waits for no disk, so it is only a lower bound."""
-        sample = self.sample(sent_at)
-        self.timeout = max(self.timeout, sample) if is_pre_vote else (self.timeout + sample) / 2
-
-    def on_late_reply(self, sent_at: float, was_leader: bool) -> None:
-        """A reply has outlived the role that asked, perhaps because the timeout was too short.
-
-        With a slow disk, a write takes longer than the timeout that the heartbeats before it have
-        measured, and costs the leader its role. So that this does not happen at every write, a
-        former leader also raises the minimum timeout for a while.
-        """
-        if was_leader:
-            self.raised_minimum = min(self.sample(sent_at), 2 * self.minimum())
-            self.raised_at = self.node.now()
-        self.timeout = max(self.timeout, self.sample(sent_at))
-
-    def sample(self, sent_at: float) -> float:
-        """Returns the timeout that a reply suggests. One late reply must not raise it much."""
+    def raise_timeout(self, sent_at: float) -> None:
+        """Allows for a round trip that has just ended. An outlier at most doubles the timeout."""
         wanted = ROUND_TRIPS_PER_TIMEOUT * (self.node.now() - sent_at)
-        return max(self.minimum(), min(wanted, 2 * self.timeout, MAX_TIMEOUT))
+        self.timeout = max(self.timeout, min(wanted, 2 * self.timeout, MAX_TIMEOUT))
 
-    def minimum(self) -> float:
-        is_raised = self.node.now() < self.raised_at + RAISED_MINIMUM_DURATION
-        return self.raised_minimum if is_raised else MIN_TIMEOUT
+    def lower_timeout(self) -> None:
+        """Called at each tick."""
+        self.timeout = max(MIN_TIMEOUT, self.timeout * 0.5 ** (TICK / TIMEOUT_HALF_LIFE))
 
 
 class Due(Enum):

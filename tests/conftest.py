@@ -1,8 +1,13 @@
 """Settings for all tests."""
 
+import atexit
 import os
+import shlex
+import shutil
 import sys
+import tempfile
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -17,9 +22,23 @@ with suppress(ImportError):
     settings.load_profile("repeatable")
 
 # Nodes start with `#!/usr/bin/env python3`, which could otherwise find a Python that is too old.
-os.environ["PATH"] = os.pathsep.join([os.path.dirname(sys.executable), *os.get_exec_path()])
+BIN = Path(tempfile.mkdtemp())
+atexit.register(shutil.rmtree, BIN)
+(BIN / "python3").write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} "$@"\n')
+(BIN / "python3").chmod(0o755)
+os.environ["PATH"] = os.pathsep.join([str(BIN), *os.get_exec_path()])
+
 os.environ.pop("MAELSTROM_DATA_DIR", None)  # otherwise all test nodes would share one data dir
 os.environ["MAELSTROM_REPORT"] = "no"  # skip report.html, which is slow to render
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--cases", type=int, default=36, help="random cases in test_liveness.py")
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if "case_number" in metafunc.fixturenames:
+        metafunc.parametrize("case_number", range(metafunc.config.getoption("--cases")))
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -9,7 +9,6 @@ import json
 import math
 import random
 import threading
-from collections import defaultdict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
@@ -18,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from node import Body, Message, Node, RPCError, encode
+from node import Body, Message, Node, RPCError
 from raft import (
     BACKTRACK_STEP,
     MAX_SNAPSHOT_LAG,
@@ -27,6 +26,7 @@ from raft import (
     MIN_TIMEOUT,
     NO_OP,
     TICK,
+    TIMEOUT_HALF_LIFE,
     Entry,
     HardState,
     Log,
@@ -42,6 +42,7 @@ from tools.cluster import (
     WRITE_OK,
     RaftCluster,
     Single,
+    SlowCluster,
     chunks,
     command,
     entries,
@@ -116,80 +117,6 @@ def record_snapshots(cluster: RaftCluster) -> list[str]:
     return destinations
 
 
-class SlowDisk(Storage):
-    """Keeps nothing, but each save that has changes advances its node's clock."""
-
-    def __init__(self, node: InProcessNode, seconds: float) -> None:
-        self.node, self.seconds = node, seconds
-        self.state = HardState(0, None, CLUSTER_ID)
-
-    def save(self, state: HardState, log: Log) -> None:
-        if state != self.state or log.saved_index < log.last_index:
-            self.node.skew += self.seconds
-        self.state = state
-
-
-class SlowCluster(RaftCluster):
-    """Three nodes whose links and disks take time. A node that is saving does nothing else."""
-
-    def __init__(self, seed: int = 1, bandwidth: float = math.inf, save_time: float = 0) -> None:
-        self.bandwidth = bandwidth  # of each link, in bytes per second
-        self.latency = defaultdict[str, float](float)  # seconds on the links to and from a node
-        self.link_free_at = defaultdict[tuple[str, str], float](float)
-        self.node_free_at = defaultdict[str, float](float)
-        self.in_flight = defaultdict[str, list[tuple[float, Message]]](list)  # by destination
-        super().__init__(seed=seed)
-        for node_id, raft in self.rafts.items():
-            raft.storage = SlowDisk(self.nodes[node_id], save_time)
-
-    def sent(self, node: InProcessNode, message: Message) -> None:
-        src, dest = link = message["src"], message["dest"]
-        if dest not in self.ids:
-            super().sent(node, message)
-            return
-        start = max(node.now(), self.link_free_at[link])
-        self.link_free_at[link] = start + len(encode(message)) / self.bandwidth
-        self.arrive(self.link_free_at[link] + max(self.latency[src], self.latency[dest]), message)
-
-    def arrive(self, time: float, message: Message) -> None:
-        self.in_flight[message["dest"]].append((time, message))
-
-    def write_for(self, seconds: float, interval: float, value: Any = 7) -> int:
-        """Sends a write to each node in turn. Returns how many were acknowledged meanwhile."""
-        self.inbox.clear()
-        for number in range(round(seconds / interval)):
-            self._msg_id += 1
-            body = {**write(value), "msg_id": self._msg_id}
-            self.arrive(self.time, {"src": "c1", "dest": self.ids[number % 3], "body": body})
-            self.advance(interval)
-        return sum(message["body"]["type"] == "write_ok" for message in self.inbox)
-
-    def term(self) -> int:
-        return max(raft.term for raft in self.rafts.values())
-
-    def next_arrival(self, node_id: str) -> float:
-        return min((time for time, _ in self.in_flight[node_id]), default=math.inf)
-
-    def next_turn(self, node_id: str) -> float:
-        due = min(self.nodes[node_id].next_due, self.next_arrival(node_id))
-        return max(due, self.node_free_at[node_id])
-
-    def _run_next(self, end: float) -> bool:
-        """Runs the next turn: a node's timers or its arrived messages, whichever waited longer."""
-        node_id = min(self.nodes, key=self.next_turn)
-        if self.next_turn(node_id) > end:
-            return False
-        self.time = max(self.time, self.next_turn(node_id))
-        node, in_flight = self.nodes[node_id], self.in_flight[node_id]
-        if node.next_due < self.next_arrival(node_id):
-            node.run()
-        else:
-            self.in_flight[node_id] = [each for each in in_flight if each[0] > self.time]
-            node.receive(*(message for time, message in in_flight if time <= self.time))
-        self.node_free_at[node_id], node.skew = node.now(), 0
-        return True
-
-
 # Section 5.1: terms
 
 
@@ -245,6 +172,11 @@ def test_5_1_a_request_from_another_cluster_is_refused_and_logged_once(type: str
 # Section 5.2: leader election
 
 
+@pytest.fixture
+def constant_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raft.TIMEOUT_HALF_LIFE", math.inf)
+
+
 def test_5_2_a_follower_without_a_leader_requests_votes() -> None:
     node = Single("n1")
     node.advance(MIN_TIMEOUT - 0.01)
@@ -261,6 +193,7 @@ def test_5_2_a_server_remains_a_follower_while_it_receives_heartbeats() -> None:
         assert node.role == "follower"
 
 
+@pytest.mark.usefixtures("constant_timeout")
 def test_5_2_granting_a_vote_resets_the_election_timer() -> None:
     """The voter here is a pre-candidate whose timer is about to expire."""
     node = Single("n1")
@@ -330,6 +263,7 @@ def test_5_2_a_candidate_that_does_not_win_starts_a_new_election() -> None:
     assert node.raft.term == 2
 
 
+@pytest.mark.usefixtures("constant_timeout")
 def test_5_2_election_timeouts_are_random() -> None:
     node, waits = Single("n1"), list[float]()
     for _ in range(20):
@@ -475,13 +409,13 @@ def test_5_3_an_acknowledged_entry_is_not_resent() -> None:
 @pytest.mark.parametrize("timeouts", [1.5, 5])
 def test_5_3_a_high_latency_follower_gets_all_entries(timeouts: float) -> None:
     cluster = SlowCluster()
-    cluster.latency["n2"] = latency = timeouts * MIN_TIMEOUT
+    cluster.delay(latency := timeouts * MIN_TIMEOUT, "n2")
     cluster.write_for(10 * latency, interval=0.1)
     n0, _, n2 = cluster.rafts.values()
     assert n2.commit_index > n0.commit_index / 2  # it does not need the writes to stop
     cluster.advance(6 * latency)
     assert n2.log.entries == n0.log.entries
-    assert cluster.term() == 1 and n0.timer.timeout == pytest.approx(MIN_TIMEOUT, rel=0.01)
+    assert cluster.term() == 1 and n0.timer.timeout < 2 * latency  # not even one round trip
 
 
 def test_5_3_the_leader_sends_entries_until_all_followers_have_them() -> None:
@@ -611,14 +545,14 @@ def test_5_5_a_restarted_leader_ignores_messages_meant_for_a_leader(tmp_path: Pa
 # Section 5.6: timing
 
 
-@pytest.mark.parametrize(("latency", "timeout"), [(0, MIN_TIMEOUT), (0.25, 1.5), (2, MAX_TIMEOUT)])
-def test_5_6_the_election_timeout_is_three_round_trips(latency: float, timeout: float) -> None:
+@pytest.mark.parametrize(("latency", "timeout"), [(0, MIN_TIMEOUT), (0.25, 1), (3, MAX_TIMEOUT)])
+def test_5_6_the_election_timeout_is_two_round_trips(latency: float, timeout: float) -> None:
     cluster = SlowCluster()
-    cluster.latency.update(dict.fromkeys(cluster.ids, latency))
+    cluster.delay(latency, *cluster.ids)
     cluster.advance(10 + 50 * latency)
     assert cluster.leader()
     for raft in cluster.rafts.values():
-        assert raft.timer.timeout == pytest.approx(timeout, rel=0.05)
+        assert 0.75 * timeout < raft.timer.timeout <= 1.001 * timeout
 
 
 def test_5_6_a_candidate_measures_the_round_trip_even_from_an_earlier_campaign() -> None:
@@ -629,40 +563,38 @@ def test_5_6_a_candidate_measures_the_round_trip_even_from_an_earlier_campaign()
     assert node.role == "pre-candidate" and node.raft.timer.timeout > MIN_TIMEOUT
 
 
-def test_5_6_a_suspended_candidate_does_not_mistake_the_pause_for_latency() -> None:
+def test_5_6_one_slow_vote_at_most_doubles_the_timeout() -> None:
     node = Single()
     node.reply("n1")
     node.time += 5  # without running any timers, as if the process had been suspended
     node.reply("n1")
-    assert last_request(node, "n1")["election_timeout"] < 2 * MIN_TIMEOUT
+    assert last_request(node, "n1")["election_timeout"] == 2 * MIN_TIMEOUT
 
 
-def test_5_6_one_late_reply_does_not_raise_the_leaders_timeout_much() -> None:
+def test_5_6_one_slow_round_at_most_doubles_the_leaders_timeout() -> None:
     node = leader()
     node.request("n0", write(7))
     node.time += 5
     node.reply("n1")
-    assert MIN_TIMEOUT < last_request(node, "n1")["election_timeout"] < 1.2 * MIN_TIMEOUT
+    assert last_request(node, "n1")["election_timeout"] == 2 * MIN_TIMEOUT
 
 
-def test_5_6_a_fast_vote_shortens_the_timeout_and_the_pending_election() -> None:
-    node = Single("n1")
-    node.hear("n0", "append_entries", term=1, election_timeout=8.0)
-    node.until(lambda: node.role == "pre-candidate")
-    node.reply("n0")
-    for peer in ("n0", "n2"):
-        node.reply(peer, vote_granted=False)
-    assert node.role == "candidate" and time_until_campaign(node) < 5
-
-
-def test_5_6_the_election_timeout_shrinks_when_latency_drops() -> None:
+@pytest.mark.usefixtures("constant_timeout")
+def test_5_6_no_quick_reply_lowers_the_timeout() -> None:
     node = Single()
     node.hear("n1", "append_entries", term=1, election_timeout=4.0)
     node.elect("n1")
-    assert last_request(node, "n1")["election_timeout"] > 2
-    for _ in range(60):
-        node.reply("n1", next_request(node, "n1"))
-    assert last_request(node, "n1")["election_timeout"] == pytest.approx(MIN_TIMEOUT, rel=0.01)
+    node.reply("n2", sent(node, "n2", "request_vote")[-1], vote_granted=False)
+    keep_leading(node, 1)
+    assert node.raft.timer.timeout == 4.0
+
+
+def test_5_6_the_timeout_halves_in_each_half_life_down_to_the_minimum() -> None:
+    node = Single("n1")
+    node.hear("n0", "append_entries", term=1, election_timeout=1.6)
+    for timeout in (0.8, 0.4, MIN_TIMEOUT):
+        node.advance(TIMEOUT_HALF_LIFE)
+        assert node.raft.timer.timeout == pytest.approx(timeout, rel=0.01)
 
 
 def test_5_6_the_election_timeout_tracks_the_majority_not_the_fastest_follower() -> None:
@@ -670,9 +602,9 @@ def test_5_6_the_election_timeout_tracks_the_majority_not_the_fastest_follower()
     for _ in range(60):
         request = next_request(node, "n2")
         node.reply("n1")
-        node.advance(0.15)
+        node.advance(0.17)
         node.reply("n2", request)
-    assert last_request(node, "n1")["election_timeout"] == pytest.approx(0.45, rel=0.01)
+    assert node.raft.timer.timeout == pytest.approx(0.34)
 
 
 def test_5_6_a_timer_set_far_ahead_does_not_sleep_through_the_death_of_a_later_leader() -> None:
@@ -685,7 +617,6 @@ def test_5_6_a_timer_set_far_ahead_does_not_sleep_through_the_death_of_a_later_l
 
 @pytest.mark.parametrize("seed", range(10))
 def test_5_6_a_leader_is_elected_promptly_once_latency_drops(seed: int) -> None:
-    """The long election timeout from the slow period must not delay the next election."""
     cluster = RaftCluster(seed=seed)
     cluster.advance(2)
     for _ in range(8):  # delay messages by up to 3 s
@@ -696,13 +627,13 @@ def test_5_6_a_leader_is_elected_promptly_once_latency_drops(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_5_6_the_cluster_serves_soon_after_a_long_period_of_high_latency(seed: int) -> None:
+def test_5_6_the_cluster_serves_within_a_timeout_after_high_latency(seed: int) -> None:
     cluster = SlowCluster(seed)
     cluster.advance(1)
-    cluster.latency.update(dict.fromkeys(cluster.ids, 3))
+    cluster.delay(3, *cluster.ids)
     cluster.advance(10 + 10 * seed)
     cluster.latency.clear()
-    assert cluster.write_for(2, interval=0.1)
+    assert cluster.write_for(MAX_TIMEOUT, interval=0.1)
 
 
 def assert_settles(cluster: SlowCluster, interval: float, value: Any = 7) -> None:

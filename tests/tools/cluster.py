@@ -1,28 +1,32 @@
 """Test fixtures that run Raft servers in a `World`.
 
-`RaftCluster` runs every node. `Single` runs one node, and the test plays the part of its peers.
+`RaftCluster` runs every node, and `SlowCluster` adds links and disks that take time. `Single` runs
+one node, and the test plays the part of its peers.
 """
 
 from __future__ import annotations
 
-from collections import deque
+import math
+from collections import defaultdict, deque
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from node import Body, Node, encode
+from node import Body, Message, Node, encode
 from raft import (
     NO_OP,
     Entry,
     HardState,
     Leader,
+    Log,
     Map,
     Position,
     Raft,
     ReplicatedServer,
     Snapshot,
     Startup,
+    Storage,
     Transfer,
     parse_request,
 )
@@ -197,6 +201,90 @@ class RaftCluster(BaseCluster[ReplicatedServer]):
     def log_of(self, node_id: str) -> str:
         """Returns what a node has logged since its last start."""
         return "\n".join(self.nodes[node_id].log_lines)
+
+
+class SlowDisk(Storage):
+    """Keeps nothing, but each save that has changes advances its node's clock."""
+
+    def __init__(self, node: InProcessNode, seconds: float) -> None:
+        self.node, self.seconds = node, seconds
+        self.state = HardState(0, None, CLUSTER_ID)
+
+    def save(self, state: HardState, log: Log) -> None:
+        if state != self.state or log.saved_index < log.last_index:
+            self.node.skew += self.seconds
+        self.state = state
+
+
+class SlowCluster(RaftCluster):
+    """Nodes whose links and disks take time. A node that is saving does nothing else."""
+
+    def __init__(
+        self, seed: int = 1, bandwidth: float = math.inf, save_time: float = 0, size: int = 3
+    ) -> None:
+        self.bandwidth = bandwidth  # of each link, in bytes per second
+        self.latency = defaultdict[tuple[str, str], float](float)  # seconds, by sender and receiver
+        self.link_free_at = defaultdict[tuple[str, str], float](float)
+        self.node_free_at = defaultdict[str, float](float)
+        self.in_flight = defaultdict[str, list[tuple[float, Message]]](list)  # by destination
+        super().__init__(size, seed=seed)
+        for node_id, raft in self.rafts.items():
+            raft.storage = SlowDisk(self.nodes[node_id], save_time)
+
+    def sent(self, node: InProcessNode, message: Message) -> None:
+        link = message["src"], message["dest"]
+        if message["dest"] not in self.ids:
+            super().sent(node, message)
+            return
+        start = max(node.now(), self.link_free_at[link])
+        self.link_free_at[link] = start + len(encode(message)) / self.bandwidth
+        if self.latency[link] < math.inf:  # otherwise the link is cut
+            self.arrive(self.link_free_at[link] + self.latency[link], message)
+
+    def delay(self, seconds: float, *node_ids: str) -> None:
+        """Sets the latency of all links to and from these nodes."""
+        for node_id in node_ids:
+            for peer in self.peers(node_id):
+                self.latency[node_id, peer] = self.latency[peer, node_id] = seconds
+
+    def arrive(self, time: float, message: Message) -> None:
+        self.in_flight[message["dest"]].append((time, message))
+
+    def write_for(self, seconds: float, interval: float, value: Any = 7) -> int:
+        """Sends a write to each node in turn. Returns how many were acknowledged meanwhile."""
+        self.inbox.clear()
+        for _ in range(round(seconds / interval)):
+            self._msg_id += 1
+            body = {**write(value), "msg_id": self._msg_id}
+            node_id = self.ids[self._msg_id % len(self.ids)]
+            self.arrive(self.time, {"src": "c1", "dest": node_id, "body": body})
+            self.advance(interval)
+        return sum(message["body"]["type"] == "write_ok" for message in self.inbox)
+
+    def term(self) -> int:
+        return max(raft.term for raft in self.rafts.values())
+
+    def next_arrival(self, node_id: str) -> float:
+        return min((time for time, _ in self.in_flight[node_id]), default=math.inf)
+
+    def next_turn(self, node_id: str) -> float:
+        due = min(self.nodes[node_id].next_due, self.next_arrival(node_id))
+        return max(due, self.node_free_at[node_id])
+
+    def _run_next(self, end: float) -> bool:
+        """Runs the next turn: a node's timers or its arrived messages, whichever waited longer."""
+        node_id = min(self.nodes, key=self.next_turn)
+        if self.next_turn(node_id) > end:
+            return False
+        self.time = max(self.time, self.next_turn(node_id))
+        node, in_flight = self.nodes[node_id], self.in_flight[node_id]
+        if node.next_due < self.next_arrival(node_id):
+            node.run()
+        else:
+            self.in_flight[node_id] = [each for each in in_flight if each[0] > self.time]
+            node.receive(*(message for time, message in in_flight if time <= self.time))
+        self.node_free_at[node_id], node.skew = node.now(), 0
+        return True
 
 
 # The fields that `Single` gives a peer's message unless the test sets them
