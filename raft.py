@@ -278,11 +278,10 @@ class HardState(NamedTuple):
     """What a node must remember across a restart, other than its log."""
 
     # Figure 2
-    term: int  # the latest term that the node has seen
-    voted_for: str | None  # the candidate that got its vote in that term
+    term: int = 0  # the latest term that the node has seen
+    voted_for: str | None = None  # the candidate that got its vote in that term
 
-    # The paper assumes that a disk is never lost or swapped. Part 4 does not, and needs these:
-    cluster_id: int  # sent with each request, so that a node of another cluster can be refused
+    # The paper assumes that a disk is never lost. Part 4 does not, and needs this:
     vote_floor: Position | None = None  # set while the node rebuilds a lost log; see `Recovery`
 
 
@@ -340,7 +339,7 @@ class Raft:
         self.majority = majority(len(node.node_ids))
 
         # Persistent state
-        self.term, self.voted_for, self.cluster_id, self.vote_floor = state
+        self.term, self.voted_for, self.vote_floor = state
         self.log = log
 
         # Volatile state
@@ -380,8 +379,7 @@ class Raft:
         self.save()
 
     def save(self) -> None:
-        state = HardState(self.term, self.voted_for, self.cluster_id, self.vote_floor)
-        self.storage.save(state, self.log)
+        self.storage.save(HardState(self.term, self.voted_for, self.vote_floor), self.log)
         self.log.mark_saved()
 
     # Terms and roles (sections 5.1 and 5.2)
@@ -541,15 +539,14 @@ class Raft:
 
         def receive(reply: Message) -> None:
             if reply["body"]["type"] == "error":
-                return  # the peer has not started yet, or belongs to another cluster
+                return  # the peer has no state yet
             self.observe_term(reply["body"]["term"])
             if self.role is role:
                 on_reply(reply["body"])
             else:
                 self.timer.raise_timeout(sent_at)  # it may have given up too early
 
-        body = {"type": type, **request._asdict(), "cluster_id": self.cluster_id}
-        self.node.rpc(peer, body, receive, timeout=MAX_TIMEOUT)
+        self.node.rpc(peer, {"type": type, **request._asdict()}, receive, timeout=MAX_TIMEOUT)
 
     def on_request(self, msg: Message) -> None:
         """Passes a peer's request to its handler, and sends the reply."""
@@ -1264,7 +1261,6 @@ class ReplicatedServer(Server):
         self.raft: Raft | None = None  # until `start`
         self.sessions = Sessions()
         self.forwarder = Forwarder(self)
-        self.foreign_peers: set[str] = set()  # peers of another cluster that it has warned about
         self.node.on("request_vote", self.on_raft_request)
         self.node.on("append_entries", self.on_raft_request)
         self.node.on("install_snapshot", self.on_raft_request)
@@ -1282,20 +1278,7 @@ class ReplicatedServer(Server):
         require_peer(self.node, msg)
         if not self.raft:
             raise RPCError.temporarily_unavailable("this node has no state yet")
-        if not self.is_same_cluster(self.raft, msg):
-            raise RPCError.precondition_failed(f"this node is in cluster {self.raft.cluster_id}")
         self.raft.on_request(msg)
-
-    def is_same_cluster(self, raft: Raft, msg: Message) -> bool:
-        """Warns once about a peer of another cluster, whose terms and indexes mean nothing here."""
-        peer, cluster_id = msg["src"], msg["body"]["cluster_id"]
-        if cluster_id != raft.cluster_id and peer not in self.foreign_peers:
-            self.foreign_peers.add(peer)
-            raft.note(
-                f"refused a request: {peer} is in cluster {cluster_id}, but this node in cluster "
-                f"{raft.cluster_id}. If this persists, remove the file of the node that differs"
-            )
-        return bool(cluster_id == raft.cluster_id)
 
     def end_turn(self) -> None:
         if self.raft:
@@ -1311,7 +1294,7 @@ class ReplicatedServer(Server):
         """Takes a follower's requests. If this node no longer leads, the follower resends them."""
         require_peer(self.node, msg)
         raft, body = self.raft, msg["body"]
-        if raft and self.is_same_cluster(raft, msg) and isinstance(raft.role, Leader):
+        if raft and isinstance(raft.role, Leader):
             self.submit(raft.role, body["commands"], body["reads"], follower_term=body["term"])
 
     def submit(
@@ -1449,8 +1432,8 @@ class Forwarder:
         if isinstance(raft.role, Leader):
             self.server.submit(raft.role, commands, reads)
         else:
-            header = {"type": "forward", "term": raft.term, "cluster_id": raft.cluster_id}
-            self.node.send(leader, {**header, "commands": commands, "reads": reads})
+            body = {"type": "forward", "term": raft.term, "commands": commands, "reads": reads}
+            self.node.send(leader, body)
 
     def take_batch(self, checked_index: int) -> Batch:
         """Takes some waiting requests. A retry whose reply this node has gets that reply now."""
@@ -1538,7 +1521,7 @@ class Sessions:
 # which the node can safely take part again, and only then does Raft start.
 # ==================================================================================================
 
-FILE_FORMAT = 1
+FILE_FORMAT = 2
 
 
 class DamageError(Exception):
@@ -1549,7 +1532,7 @@ class RecordFile:
     """An append-only text file of JSON records, which tells a torn write from damage.
 
         8ee3a8b1 0000000000000139      the length that is known to be on disk
-        5d1c07f2 {"format":1,...}      a record, after the CRC of all records up to it
+        5d1c07f2 {"format":2,...}      a record, after the CRC of all records up to it
 
     `append` writes a record, syncs it, and only then updates the length. So a crash can tear only a
     record beyond the length, which nobody has heard of, and any other bad record is damage. This
@@ -1618,7 +1601,7 @@ class RecordFile:
 class FileStorage(Storage):
     """Keeps a node's state in the `RecordFile` <node>.raft, whose records are, in this order:
 
-        {"format": 1, "node": "n0", "nodes": ["n0", "n1", "n2"]}
+        {"format": 2, "node": "n0", "nodes": ["n0", "n1", "n2"]}
         {"chunk": "..."}                                           for each chunk of the snapshot
         {"snapshot": [term, index]}                                the snapshot's last entry
         {"state": [...], "after": 7, "entries": [...]}             for each turn that changed them
@@ -1631,7 +1614,7 @@ class FileStorage(Storage):
         self.node = node
         self.path = folder / f"{node.node_id}.raft"
         self.new_path = folder / f"{node.node_id}.raft.new"
-        self.header = {"format": FILE_FORMAT, "node": node.node_id, "nodes": node.node_ids}
+        self.header = {"format": FILE_FORMAT, "node": node.node_id, "nodes": sorted(node.node_ids)}
         self.file: RecordFile | None = None  # None while the node has no intact file
         self.new_file: RecordFile | None = None  # while a snapshot is being added
         self.saved_state: HardState | None = None
@@ -1662,13 +1645,7 @@ class FileStorage(Storage):
 
     def exists(self) -> bool:
         """Whether the node has a file. Unlike Path.exists, this never hides an error."""
-        names = os.listdir(self.path.parent)
-        if (database := self.path.with_suffix(".db")).name in names:
-            raise SystemExit(
-                f"{database} was written by an earlier raft.py, and this one cannot read it. "
-                "Run that version, or use another --data-dir."
-            )
-        return self.path.name in names
+        return self.path.name in os.listdir(self.path.parent)
 
     def parse(self, records: Iterable[Body]) -> tuple[HardState, Log]:
         state, log, chunks = None, Log(), []
@@ -1680,8 +1657,8 @@ class FileStorage(Storage):
                     chunks.append(chunk)
                 case {"snapshot": last}:
                     log = Log(Snapshot(Position(*last), tuple(chunks)))
-                case {"state": [term, vote, cluster_id, floor], "after": index, "entries": entries}:
-                    state = HardState(term, vote, cluster_id, floor and Position(*floor))
+                case {"state": [term, vote, floor], "after": index, "entries": entries}:
+                    state = HardState(term, vote, floor and Position(*floor))
                     log.replace_after(index, [Entry(*entry) for entry in entries])
         if state is None:
             raise DamageError("it ends before the node's state")
@@ -1692,7 +1669,7 @@ class FileStorage(Storage):
         if header | {"node": self.header["node"]} != self.header:
             raise SystemExit(
                 f"{self.path} was written for {encode(header)}, not for {encode(self.header)}. "
-                "Run the same nodes as before, or use another --data-dir."
+                "Run the same version and nodes as before, or use another --data-dir."
             )
         if header != self.header:
             raise DamageError(f"it is a copy of the file of {header['node']}")
@@ -1775,7 +1752,6 @@ class Status(NamedTuple):
     process_id: int  # random, so that a restart shows
     is_damaged: bool  # whether it found its file damaged, and has not recovered yet
     term: int  # the highest that it knows of, even if it is recovering itself
-    cluster_id: int | None = None  # None until it runs Raft
     position: Position | None = None  # where its log ends; None until it has caught up
 
 
@@ -1799,7 +1775,7 @@ class Recovery:
        After the first round, no leader counts the node's old acknowledgements any more, so the
        second round finds every entry that they helped to commit. If a peer restarts in between, the
        same problem can arise from that peer's old acknowledgements, so the node starts over.
-    4. If nobody knows of a term or has a damaged file, the cluster is new (`first_state`).
+    4. If nobody knows of a term or has a damaged file, the cluster is new: the node starts empty.
     5. Otherwise, it assumes the worst about what it has forgotten (`recovered_state`).
     6. If neither is possible yet, it goes on probing.
     """
@@ -1840,29 +1816,17 @@ class Recovery:
         previous_ids, self.previous_ids = self.previous_ids, process_ids
         if process_ids != previous_ids:
             self.probe()
-        elif state := self.decide([replies[peer] for peer in self.node.other_node_ids]):
+        elif state := self.decide([*replies.values()]):
             self.timer.cancel()
             self.on_done(state)
 
     def decide(self, peers: list[Status]) -> HardState | None:
         is_any_damaged = self.is_damaged or any(peer.is_damaged for peer in peers)
-        cluster_ids = [peer.cluster_id for peer in peers if peer.cluster_id is not None]
         if self.highest_term == 0 and not is_any_damaged:
-            return self.first_state(cluster_ids)
-        positions = [Position(*peer.position) for peer in peers if peer.position]
-        return self.recovered_state(cluster_ids, positions)
+            return HardState()
+        return self.recovered_state([Position(*peer.position) for peer in peers if peer.position])
 
-    def first_state(self, cluster_ids: list[int]) -> HardState | None:
-        """Joins a new cluster. The first node chooses its id, and the others wait for that."""
-        if cluster_ids:
-            return HardState(term=0, voted_for=None, cluster_id=cluster_ids[0])
-        if self.node.node_id == self.node.node_ids[0]:
-            return HardState(term=0, voted_for=None, cluster_id=self.node.random.getrandbits(48))
-        return None
-
-    def recovered_state(
-        self, cluster_ids: list[int], positions: list[Position]
-    ) -> HardState | None:
+    def recovered_state(self, positions: list[Position]) -> HardState | None:
         """Rejoins a cluster, given the log positions of the peers that have their state.
 
         If those peers overlap with every majority, the best of their logs has all committed
@@ -1870,20 +1834,18 @@ class Recovery:
         """
         node_count = len(self.node.node_ids)
         if len(positions) <= node_count - majority(node_count):
-            self.warn(f"only {len(positions)} of {node_count} nodes have the cluster's state")
-            return None
-        if len(set(cluster_ids)) > 1:
-            self.warn("the other nodes have files of different clusters")
+            self.warn(len(positions))
             return None
         voted_for = self.node.node_id  # it may have voted in this term, so it must not again
-        return HardState(self.highest_term, voted_for, cluster_ids[0], vote_floor=max(positions))
+        return HardState(self.highest_term, voted_for, vote_floor=max(positions))
 
-    def warn(self, problem: str) -> None:
+    def warn(self, intact: int) -> None:
         if not self.has_warned:
             self.has_warned = True
             self.node.log(
-                f"cannot recover yet: {problem}, so acknowledged writes could be lost. If this "
-                "persists, restore their files, or stop all nodes and give them an empty --data-dir"
+                f"cannot recover yet: only {intact} of {len(self.node.node_ids)} nodes have the "
+                "cluster's state, so acknowledged writes could be lost. If this persists, give "
+                "the nodes their latest files back, or stop all and give them an empty --data-dir"
             )
 
 
@@ -1943,7 +1905,7 @@ class Startup:
     def on_recovered(self, state: HardState) -> None:
         self.recovery, self.is_damaged = None, False
         raft = self.server.start(self.storage, state, Log())
-        if state.vote_floor:
+        if state != HardState():
             raft.note("follower, recovered from its peers")
         elif self.node.node_id == self.node.node_ids[0]:
             raft.become_pre_candidate()  # a new cluster has no leader to wait for
@@ -1954,7 +1916,7 @@ class Startup:
             if isinstance(raft.role, Leader):
                 raft.role.forget(msg["src"])
             position = raft.log.last if raft.has_caught_up() else None
-            status = Status(self.process_id, self.is_damaged, raft.term, raft.cluster_id, position)
+            status = Status(self.process_id, self.is_damaged, raft.term, position)
         else:
             assert self.recovery
             self.recovery.start()
@@ -2210,8 +2172,7 @@ def main() -> None:
        unavailable) means that this attempt had no effect; another attempt may have had one.
     3. Values compare as JSON: true is not 1, but 1 equals 1.0.
     4. Safety does not depend on clocks. A node that is cut off from the majority serves no read.
-    5. Damage is detected. A damaged file, or one from another cluster, is never served or
-       replicated. A node with another cluster's file is refused until that file is removed.
+    5. Damage is detected. A damaged file is never served or replicated.
     6. A node that lost its state repairs itself from its peers. All must be reachable for that, and
        fewer than a majority may have lost their state. A single node with a damaged file exits.
     7. Snapshots do not stall the node, and keep memory and disk within a few times the sum of 20 MB
@@ -2226,12 +2187,11 @@ def main() -> None:
     - A round trip must take less than 10 s.
     - A client's name and msg_id identify a request, also across restarts, so a second run of
       Maelstrom needs an empty --data-dir.
-    - The first start needs every node. If the first node loses its state in the middle of it,
-      another may be left with the wrong cluster id.
+    - The first start needs every node.
     - A node counts as having lost its state until it has joined the cluster, or has caught up.
     - If all nodes lose their state before any has heard from a peer, the cluster starts empty.
-    - Checksums detect accidents, not forgery. A file that was replaced by an older copy looks
-      intact. So do the files of one other cluster, if half of the nodes or more have them.
+    - Checksums detect accidents, not forgery. An older copy of a file, or another cluster's, looks
+      intact. One such file can win an election, and overwrite acknowledged writes.
     - Damage to a node's very last record, together with a power loss, looks like a torn write.
     """
     parser = ArgumentParser(description=getdoc(main), formatter_class=RawDescriptionHelpFormatter)

@@ -22,8 +22,8 @@ def txn(*micro_ops: list[Any]) -> Body:
     return {"type": "txn", "txn": list(micro_ops)}
 
 
-def started(size: int = 3, folder: Path | None = None, cluster_id: int = 7) -> RaftCluster:
-    cluster = RaftCluster(size, folder, cluster_id=cluster_id)
+def started(size: int = 3, folder: Path | None = None) -> RaftCluster:
+    cluster = RaftCluster(size, folder)
     cluster.advance(1)
     return cluster
 
@@ -320,30 +320,6 @@ def test_damage_is_detected_in_a_file_from_another_node(tmp_path: Path) -> None:
     shutil.copy(tmp_path / "n2.raft", tmp_path / "n1.raft")
     cluster.start("n1")
     assert "it is a copy of the file of n2" in cluster.log_of("n1") and "n1" not in cluster.rafts
-
-
-def test_damage_is_detected_in_a_file_from_another_cluster(tmp_path: Path) -> None:
-    """Both logs have the same terms and indexes, and the foreign one is longer."""
-    theirs, ours = (started(3, tmp_path / str(id), cluster_id=id) for id in (1, 2))
-    for _ in range(5):
-        theirs.ask("n0", write("theirs"))
-    ours.ask("n0", write("ours"))
-    ours.advance(1)
-    shutil.copy(tmp_path / "1/n1.raft", tmp_path / "2")
-    ours.cut("n0")
-    ours.start("n1")
-    ours.advance(5)
-    assert ours.ask("n2", READ)["code"] == 11  # n2 does not vote for n1
-    ours.heal()
-    ours.advance(5)
-    assert ours.ask("n2", READ)["value"] == "ours" and ours.ask("n1", READ)["code"] == 11
-    assert (
-        ours.log_of("n1").count(f"{ours.leader()} is in cluster 2, but this node in cluster 1") == 1
-    )
-    assert (tmp_path / "2/n1.raft").read_bytes() == (tmp_path / "1/n1.raft").read_bytes()
-    ours.wipe("n1")
-    ours.advance(3)
-    assert ours.values() == ["ours"] * 3
 
 
 # 6. A node that lost its state repairs itself; test_recovery.py tests each step

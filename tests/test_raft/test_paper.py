@@ -37,7 +37,6 @@ from raft import (
     Storage,
 )
 from tools.cluster import (
-    CLUSTER_ID,
     READ,
     WRITE_OK,
     RaftCluster,
@@ -155,18 +154,6 @@ def test_5_1_an_error_reply_counts_as_no_reply() -> None:
         node.nodes["n0"].receive({"src": "n1", "dest": "n0", "body": body})
         node.advance(0.05)
     assert (node.role, node.raft.term, node.answer(msg_id)) == ("pre-candidate", 1, None)
-
-
-@pytest.mark.parametrize("type", ["request_vote", "append_entries", "install_snapshot"])
-def test_5_1_a_request_from_another_cluster_is_refused_and_logged_once(type: str) -> None:
-    node = leader()
-    fields = chunks(3, 1, {})[0] if type == "install_snapshot" else {}
-    log_lines = node.nodes["n0"].log_lines
-    log_lines.clear()
-    for _ in range(2):
-        reply = node.hear("n1", type, **fields | {"term": 9, "cluster_id": CLUSTER_ID + 1})
-        assert reply.get("code") == 22
-    assert (node.role, node.raft.term, len(log_lines)) == ("leader", 1, 1)
 
 
 # Section 5.2: leader election
@@ -923,19 +910,11 @@ def test_8_an_expired_request_is_not_forwarded_to_the_next_leader() -> None:
 
 
 def test_8_a_forward_to_a_node_that_runs_no_raft_is_dropped_silently() -> None:
-    node = Single("n1", cluster_id=None)
+    node = Single("n1", is_blank=True)
     node.nodes["n1"].log_lines.clear()
     body = node.message("forward", commands=[command(write(7))])
     node.nodes["n1"].receive({"src": "n0", "dest": "n1", "body": body})  # it has no msg_id
     assert not node.log_of("n1") and not node.inbox
-
-
-@pytest.mark.parametrize("body", [write(7), READ], ids=["write", "read"])
-def test_8_a_forward_from_another_cluster_is_dropped(body: Body) -> None:
-    node = leader()
-    node.forward("n1", body, cluster_id=CLUSTER_ID + 1)
-    keep_leading(node, 0.2)
-    assert not node.messages_to("c1") and terms(node.raft) == [1]
 
 
 def test_8_an_operation_takes_effect_once() -> None:
@@ -1015,8 +994,7 @@ def test_8_an_invalid_request_is_rejected(body: Body, text: str) -> None:
 def started_server(node: Node) -> Server:
     """Returns a replicated server that campaigns as soon as it is initialized."""
     server = ReplicatedServer(node)
-    state = HardState(0, None, CLUSTER_ID)
-    node.on_init(lambda: server.start(Storage(), state, Log()).become_pre_candidate())
+    node.on_init(lambda: server.start(Storage(), HardState(), Log()).become_pre_candidate())
     return server
 
 
@@ -1187,8 +1165,7 @@ def test_9_6_a_granted_pre_vote_is_never_counted_as_a_vote() -> None:
 def test_9_6_a_node_with_a_live_leader_refuses_pre_votes_but_not_votes(node_id: str) -> None:
     cluster = RaftCluster()
     cluster.deliver()
-    request = {"type": "request_vote", "cluster_id": CLUSTER_ID, "term": 2}
-    request |= {"last_log_term": 1, "last_log_index": 9}
+    request = {"type": "request_vote", "term": 2, "last_log_term": 1, "last_log_index": 9}
     for pre_vote in (True, False):
         cluster.request(node_id, request | {"pre_vote": pre_vote}, "n2")
         assert cluster.mail.pop()["body"]["vote_granted"] == (not pre_vote)

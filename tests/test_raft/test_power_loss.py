@@ -24,7 +24,7 @@ import raft
 from node import Body, Message, Node
 from raft import Entry, HardState, Log, Position, ReplicatedServer
 from support.disk import Disk, File, FrozenFolder, Image, Write, power_loss_images
-from tools.cluster import CLUSTER_ID, Single, chunks, command, write
+from tools.cluster import Single, chunks, command, write
 from tools.world import InProcessNode
 from workbench.run.virtual_node import Exited, Killed
 
@@ -82,7 +82,7 @@ class Loaded(NamedTuple):
         is_damaged = node.startups[NODE].is_damaged
         if not (it := node.server.raft):
             return Loaded(is_damaged)
-        state = HardState(it.term, it.voted_for, it.cluster_id, it.vote_floor)
+        state = HardState(it.term, it.voted_for, it.vote_floor)
         return Loaded(is_damaged, state, log_terms(it.log))
 
 
@@ -107,8 +107,6 @@ class Acknowledged(NamedTuple):
         return self
 
     def after_reply(self, peer: str, request: Body, reply: Body) -> Acknowledged:
-        if reply["type"] == "probe_res" and reply["cluster_id"] is None:
-            return self
         new, term = self._replace(has_state=True), reply["term"]
         if term > self.term:
             new = new._replace(term=term, voted_for=None)
@@ -134,8 +132,6 @@ class Acknowledged(NamedTuple):
             return "false report of damage"
         if state is None:
             return "lost state" if self.has_state else None
-        if state.cluster_id != CLUSTER_ID:
-            return "lost cluster id"
         if state.term < self.term:
             return "lost term"
         if state.term == self.term and self.voted_for not in (None, state.voted_for):
@@ -156,7 +152,7 @@ class ObservedNode(Single):
     def __init__(self, run: Run) -> None:
         self.observer = run
         self.requests: dict[int, Body] = {}  # by msg_id
-        super().__init__(NODE, folder=run.checker.folder, cluster_id=None)
+        super().__init__(NODE, folder=run.checker.folder, is_blank=True)
 
     def request(self, node_id: str, body: Body, client: str = "c1") -> int:
         self.requests[self._msg_id + 1] = body
@@ -164,7 +160,8 @@ class ObservedNode(Single):
         return super().request(node_id, body, client)
 
     def sent(self, node: InProcessNode, message: Message) -> None:
-        self.observer.on_sent(message, self.requests.get(message["body"].get("in_reply_to")))
+        request = self.requests.get(message["body"].get("in_reply_to"))
+        self.observer.on_sent(message, request, has_state=bool(self.server.raft))
         super().sent(node, message)
 
 
@@ -174,7 +171,7 @@ def join(node: Single, term: int, position: tuple[int, int]) -> None:
     for peer in PEERS * 2:
         if not node.server.raft:
             node.reply(peer, term=term, position=position)
-    assert node.hear("n0", "probe")["cluster_id"] == CLUSTER_ID
+    assert node.server.raft and node.hear("n0", "probe")
 
 
 def vote(node: Single, term: int) -> None:
@@ -296,12 +293,13 @@ class Run:
     def on_request(self, request: Body) -> None:
         self.acknowledged = self.acknowledged.after_request(request)
 
-    def on_sent(self, message: Message, request: Body | None) -> None:
+    def on_sent(self, message: Message, request: Body | None, has_state: bool) -> None:
         assert not self.must_exit, f"the node sent {message} after a failed operation"
         body = message["body"]
         if body["type"] not in ("init_ok", "probe"):
             assert request, f"the script does not expect {message}"
-            self.acknowledged = self.acknowledged.after_reply(message["dest"], request, body)
+            if has_state:  # otherwise the reply promises nothing
+                self.acknowledged = self.acknowledged.after_reply(message["dest"], request, body)
             self.record(f"after {body['type']} in {self.step!r}")
 
     def record(self, description: str) -> None:
@@ -352,7 +350,7 @@ class Checker:
         key = tuple((path, content if path == PATH else None) for path, content in image)
         if key not in self.loaded:
             self.disk.reset(image)
-            self.loaded[key] = Loaded.by(Single(NODE, folder=self.folder, cluster_id=None))
+            self.loaded[key] = Loaded.by(Single(NODE, folder=self.folder, is_blank=True))
             assert self.disk.read_paths <= {PATH}
         return self.loaded[key]
 

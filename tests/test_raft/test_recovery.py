@@ -5,6 +5,8 @@ The number in each test's name refers to a step in the docstring of `raft.Recove
 
 from __future__ import annotations
 
+from collections import deque
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -12,14 +14,14 @@ import pytest
 
 import raft
 from node import Body, Message
-from tools.cluster import CLUSTER_ID, READ, WRITE_OK, RaftCluster, Single, chunks, entries, write
+from tools.cluster import READ, WRITE_OK, RaftCluster, Single, chunks, entries, write
 
-BLANK: Body = {"cluster_id": None, "term": 0, "position": None}  # a peer that runs no Raft
+BLANK: Body = {"term": 0, "position": None}  # a peer that runs no Raft
 
 
 def blank(size: int = 3, folder: Path | None = None, node_id: str = "n1") -> Single:
     """Returns a node that has no state, and has begun to probe."""
-    node = Single(node_id, size, folder, cluster_id=None)
+    node = Single(node_id, size, folder, is_blank=True)
     node.until(lambda: node.requests_to("n2" if size > 2 else "n0"))
     return node
 
@@ -84,7 +86,7 @@ def test_1_replies_to_an_earlier_round_are_ignored() -> None:
 
 def test_1_only_the_first_node_sends_at_startup() -> None:
     """Maelstrom starts the first node last, so only it can be sure that its peers exist."""
-    cluster = RaftCluster(cluster_id=None)
+    cluster = RaftCluster(is_blank=True)
     cluster.advance(0.9, delivering=False)
     assert {message["src"] for message in cluster.mail} == {"n0"}
 
@@ -155,17 +157,17 @@ def test_3_a_peer_that_restarts_costs_another_round() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
-def test_4_new_nodes_agree_on_a_cluster_id_and_reply_to_init_once_they_have_a_leader(
+def test_4_new_nodes_reply_to_init_once_they_have_a_leader(
     size: int,
 ) -> None:
-    cluster = RaftCluster(size, cluster_id=None)
+    cluster = RaftCluster(size, is_blank=True)
     cluster.until(lambda: len(cluster.ready) == size, seconds=1)
-    assert len({(raft.cluster_id, raft.role.leader) for raft in cluster.rafts.values()}) == 1
+    assert len({raft.role.leader for raft in cluster.rafts.values()}) == 1
     assert cluster.leader() and cluster.ask(cluster.ids[-1], write(7)) == WRITE_OK
 
 
 def test_4_a_node_that_finds_no_leader_replies_to_init_after_five_seconds() -> None:
-    node = Single("n1", cluster_id=None)
+    node = Single("n1", is_blank=True)
     node.until(lambda: node.ready)
     assert node.time == 5
 
@@ -181,7 +183,7 @@ def test_4_a_new_cluster_serves_nothing_until_all_nodes_have_met(
     size: int, absent: list[str], tmp_path: Path
 ) -> None:
     """If a majority could start it, so could a wiped node with those that were absent."""
-    cluster = RaftCluster(size, tmp_path, cluster_id=None)
+    cluster = RaftCluster(size, tmp_path, is_blank=True)
     for node_id in absent:
         cluster.cut(node_id)
     cluster.advance(20)
@@ -194,7 +196,7 @@ def test_4_a_new_cluster_serves_nothing_until_all_nodes_have_met(
 
 
 def test_4_a_cluster_whose_last_node_was_late_survives_the_loss_of_a_disk(tmp_path: Path) -> None:
-    cluster = RaftCluster(3, tmp_path, cluster_id=None)
+    cluster = RaftCluster(3, tmp_path, is_blank=True)
     cluster.cut("n2")
     cluster.advance(10)
     cluster.heal()
@@ -209,8 +211,10 @@ def test_4_a_wiped_node_does_not_start_a_second_cluster_with_nodes_that_are_behi
     tmp_path: Path,
 ) -> None:
     """n4 sees no term, and n3 misses a write. A pre-vote for n4 is delayed until n2 is wiped."""
-    cluster, held = RaftCluster(5, tmp_path, cluster_id=None), list[Message]()
+    cluster, held = RaftCluster(5, tmp_path, is_blank=True), list[Message]()
+    is_cut, cluster.lost = cluster.lost, lambda message: message["body"]["type"] == "request_vote"
     cluster.until(lambda: len(cluster.rafts) == 5)
+    cluster.lost = is_cut
     cluster.nodes["n4"].take_turn(cluster.rafts["n4"].become_pre_candidate)
     for _ in range(len(cluster.mail)):
         cluster.step()
@@ -233,26 +237,71 @@ def test_4_a_wiped_node_does_not_start_a_second_cluster_with_nodes_that_are_behi
     assert cluster.ask("n3", READ)["value"] == "new"
 
 
-def test_4_only_the_first_node_chooses_a_cluster_id() -> None:
-    first, other = blank(node_id="n0"), blank()
-    for _ in range(3):
-        finish_round(other, BLANK)
-    assert not other.server.raft
-    finish_round(other, BLANK, n2={"term": 0})
-    assert (other.raft.cluster_id, other.raft.vote_floor) == (CLUSTER_ID, None)
-    for _ in range(2):
-        finish_round(first, BLANK)
-    assert (first.raft.term, first.role) == (0, "pre-candidate")
+@pytest.mark.parametrize(("node_id", "role"), [("n0", "pre-candidate"), ("n1", "follower")])
+def test_4_a_node_that_finds_no_term_in_two_rounds_starts_empty(node_id: str, role: str) -> None:
+    node = blank(node_id=node_id)
+    finish_round(node, BLANK)
+    assert not node.server.raft
+    finish_round(node, BLANK)
+    assert (node.raft.term, node.raft.voted_for, node.role) == (0, None, role)
 
 
-def test_4_the_first_node_adopts_the_id_of_a_peer_that_runs() -> None:
-    node = blank(node_id="n0")
-    for _ in range(2):
-        finish_round(node, BLANK, n2={"term": 0})
-    assert node.raft.cluster_id == CLUSTER_ID
+class Reordered(RaftCluster):
+    """Each node finds its own id at `own_position` in node_ids."""
+
+    own_position = 0
+
+    def request(self, node_id: str, body: Body, client: str = "c1") -> int:
+        if body["type"] == "init":
+            node_ids = self.peers(node_id)
+            node_ids.insert(self.own_position, node_id)
+            body = body | {"node_ids": node_ids}
+        return super().request(node_id, body, client)
 
 
-@pytest.mark.parametrize("sign", [{"is_damaged": True}, {"term": 1, "cluster_id": CLUSTER_ID}])
+@pytest.mark.parametrize("own_position", range(3))
+def test_4_the_order_of_node_ids_does_not_matter(
+    own_position: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Reordered, "own_position", own_position)
+    cluster = Reordered(folder=tmp_path, is_blank=True)
+    cluster.until(cluster.leader)
+    assert cluster.ask("n0", write(7)) == WRITE_OK
+    cluster.own_position = (own_position + 1) % 3
+    cluster.start(*cluster.ids)
+    cluster.until(cluster.leader)
+    assert cluster.ask("n0", READ)["value"] == 7
+
+
+@pytest.mark.parametrize("has_files", [False, True])
+@pytest.mark.parametrize("is_late", [False, True], ids=["in order", "its messages are late"])
+@pytest.mark.parametrize("victim", ["n0", "n1", "n2"])
+def test_4_any_node_may_restart_at_any_message_of_the_first_start(
+    victim: str, is_late: bool, has_files: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("os.fsync", lambda file: None)
+    for messages in count():
+        cluster = RaftCluster(folder=tmp_path / str(messages) if has_files else None, is_blank=True)
+        for _ in range(messages):
+            while not cluster.mail:
+                cluster.advance(0.01, delivering=False)
+            cluster.step()
+        if len(cluster.ready) == 3:
+            break
+        late = [message for message in cluster.mail if is_late and message["src"] == victim]
+        cluster.mail = deque(message for message in cluster.mail if message not in late)
+        cluster.start(victim)
+        cluster.advance(0.5)
+        cluster.mail += late
+        cluster.advance(2)
+        assert cluster.ask(victim, write(7)) == WRITE_OK, messages
+        cluster.advance(0.2)
+        assert cluster.values() == [7, 7, 7], messages
+        cluster.kill(*cluster.ids)
+    assert messages > 30
+
+
+@pytest.mark.parametrize("sign", [{"is_damaged": True}, {"term": 1}])
 def test_4_a_cluster_is_not_new_if_a_peer_has_a_damaged_file_or_a_term(sign: Body) -> None:
     node = blank(node_id="n0")
     for _ in range(4):
@@ -295,13 +344,6 @@ def test_5_the_peers_with_state_must_overlap_with_every_majority(size: int, need
     assert node.server.raft
 
 
-def test_5_the_peers_must_be_of_one_cluster() -> None:
-    node = blank()
-    for _ in range(3):
-        finish_round(node, n2={"term": 3, "cluster_id": 99})
-    assert not node.server.raft and "different clusters" in node.log_of("n1")
-
-
 def test_5_the_node_adopts_the_highest_term_and_does_not_vote_in_it() -> None:
     node = recovered()
     assert not grants_vote(node, 4, (9, 9)) and grants_vote(node, 5, (9, 9))
@@ -316,10 +358,6 @@ def test_5_the_node_votes_as_if_it_had_the_most_up_to_date_log(
     if restarts:
         node.start("n1")
     assert not grants_vote(node, 5, (3, 1)) and grants_vote(node, 5, (3, 2))
-
-
-def test_5_the_node_does_not_vote_for_another_cluster() -> None:
-    assert not grants_vote(recovered(), 5, (9, 9), cluster_id=99)
 
 
 def test_5_the_node_does_not_campaign_until_it_has_caught_up() -> None:

@@ -14,7 +14,7 @@ import pytest
 
 import raft
 from node import Message
-from tools.cluster import CLUSTER_ID, BaseCluster, role_of
+from tools.cluster import BaseCluster, role_of
 from tools.model.check import MUTANTS
 from tools.why.rules import Mutant, load_copy
 from tools.world import InProcessNode
@@ -132,7 +132,7 @@ class Replay(BaseCluster[Any]):
         node.fail_stop = True
         startup = self.module.Startup(self.module.ReplicatedServer(node), None)
         if node_id not in self.servers:  # the nodes begin as followers
-            state = self.module.HardState(0, None, CLUSTER_ID), self.module.Log()
+            state = self.module.HardState(), self.module.Log()
             startup.recover = partial(startup.server.start, startup.storage, *state)
         return startup
 

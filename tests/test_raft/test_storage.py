@@ -169,9 +169,9 @@ def written_for_other_nodes(folder: Path) -> None:
     start(folder)
 
 
-def written_by_an_earlier_version(folder: Path) -> None:
-    folder.mkdir()
-    (folder / "n1.db").write_text("SQLite format 3")
+def written_in_another_format(folder: Path) -> None:
+    with patch.object(raft, "FILE_FORMAT", raft.FILE_FORMAT - 1):
+        Single("n1", folder=folder).kill("n1")
 
 
 def not_a_folder(folder: Path) -> None:
@@ -188,7 +188,7 @@ def broken_link(folder: Path) -> None:
     [
         (used_by_another_node, "n1.raft is locked by another process"),
         (written_for_other_nodes, "n1.raft was written for"),
-        (written_by_an_earlier_version, "n1.db was written by an earlier raft.py"),
+        (written_in_another_format, "n1.raft was written for"),
         (not_a_folder, "n1.raft cannot be used: [Errno 17] File exists"),
         (broken_link, "n1.raft cannot be used: [Errno 2] No such file"),
     ],

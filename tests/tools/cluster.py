@@ -34,7 +34,6 @@ from tools.world import InProcessNode, World
 
 READ = {"type": "read", "key": 1}
 WRITE_OK = {"type": "write_ok"}
-CLUSTER_ID = 7  # of a cluster that skips the first start
 
 ServerT = TypeVar("ServerT")
 
@@ -135,7 +134,7 @@ class RaftCluster(BaseCluster[ReplicatedServer]):
     """Nodes n0, n1, ... running raft.py.
 
     The cluster skips the first start, so n0 becomes leader of term 1 on the first `deliver()`.
-    Pass `cluster_id=None` for nodes that begin without any state, as real ones do.
+    Pass `is_blank=True` for nodes that begin without any state, as real ones do.
 
     Nodes persist their state in `folder`, if given. If `real` is not empty, only the nodes that it
     lists are started.
@@ -147,10 +146,10 @@ class RaftCluster(BaseCluster[ReplicatedServer]):
         folder: Path | None = None,
         real: Sequence[str] = (),
         seed: int = 1,
-        cluster_id: int | None = CLUSTER_ID,
+        is_blank: bool = False,
     ) -> None:
         super().__init__([f"n{number}" for number in range(size)])
-        self.folder, self.seed, self.cluster_id = folder, seed, cluster_id
+        self.folder, self.seed, self.is_blank = folder, seed, is_blank
         self.startups: dict[str, Startup] = {}
         self.start(*(real or self.ids))
 
@@ -159,10 +158,8 @@ class RaftCluster(BaseCluster[ReplicatedServer]):
         node.random.seed(f"{self.seed} {node_id} {incarnation}")
         node.fail_stop = True
         startup = self.startups[node_id] = Startup(ReplicatedServer(node), self.folder)
-        if incarnation == 0 and self.cluster_id is not None:
-            vars(startup)["recover"] = partial(
-                startup.on_recovered, HardState(0, None, self.cluster_id)
-            )
+        if incarnation == 0 and not self.is_blank:
+            vars(startup)["recover"] = partial(startup.on_recovered, HardState())
         return startup.server
 
     def close(self, node_id: str) -> None:
@@ -208,7 +205,7 @@ class SlowDisk(Storage):
 
     def __init__(self, node: InProcessNode, seconds: float) -> None:
         self.node, self.seconds = node, seconds
-        self.state = HardState(0, None, CLUSTER_ID)
+        self.state = HardState()
 
     def save(self, state: HardState, log: Log) -> None:
         if state != self.state or log.saved_index < log.last_index:
@@ -316,10 +313,10 @@ class Single(RaftCluster):
         node_id: str = "n0",
         size: int = 3,
         folder: Path | None = None,
-        cluster_id: int | None = CLUSTER_ID,
+        is_blank: bool = False,
     ) -> None:
         self.node_id = node_id
-        super().__init__(size, folder, [node_id], cluster_id=cluster_id)
+        super().__init__(size, folder, [node_id], is_blank=is_blank)
 
     @property
     def server(self) -> ReplicatedServer:
@@ -336,8 +333,7 @@ class Single(RaftCluster):
     def message(self, type: str, /, **fields: Any) -> Body:
         """Returns the body of a peer's message, with defaults for any fields that are not given."""
         term = self.raft.term if self.server.raft else 0
-        header = {"type": type, "term": term, "cluster_id": CLUSTER_ID}
-        return header | DEFAULTS.get(type, {}) | fields
+        return {"type": type, "term": term} | DEFAULTS.get(type, {}) | fields
 
     def hear(self, peer: str, type: str, /, **fields: Any) -> Body:
         """Delivers a request from a peer, and returns the node's reply, or {}."""

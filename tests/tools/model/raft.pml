@@ -59,22 +59,22 @@
 /* Nodes have no names, so that states which differ only in the order of the nodes count as one.
    Each candidate and each recovering node holds a *tag*, a bit by which its peers refer to it. */
 typedef Node {
-    unsigned role : 2, tag : 5, is_first : 1, cluster_id : 2 = 1;
+    unsigned role : 2, tag : 5;
     unsigned term : 2, has_voted : 1, log : 6, vote_floor : 4;
     /* What this node has sent to others */
     unsigned votes : 5, probed_once : 5, probed_twice : 5; /* sets of tags */
     unsigned has_confirmed : 1; /* a reply to the read's leader, since the read arrived */
     /* Recovery: the highest term of all rounds, and what the last two rounds have shown */
-    unsigned highest_term : 2, replies : 4, positions : 3, best_position : 4, cluster_ids : 2;
+    unsigned highest_term : 2, replies : 4, positions : 3, best_position : 4;
     byte match_index[TERMS + 1] /* what this node has acknowledged to the leader of each term */
 }
 Node node[NODES];
 #define self node[_pid]
 #define peer node[other % NODES]
-byte chosen_ids, latest_term, campaigns, losses, has_had_leader, is_starting = true;
+byte latest_term, campaigns, losses, has_had_leader, is_starting = true;
 
 /* For each term that has had a leader, even if that leader has gone */
-byte leader_cluster_id[4], leader_log[4], no_op_index[4], commit_index[4], has_leader[4];
+byte leader_log[4], no_op_index[4], commit_index[4], has_leader[4];
 
 /* One read at a time: what was committed when it began, and where it is now */
 byte read_must_see, forwarded_in_term, read_term, read_index, is_read_confirmed;
@@ -91,7 +91,7 @@ inline start_over(k) { /* Recovery: the next two rounds may decide. Only highest
         node[i].probed_once = node[i].probed_once & ~node[k].tag;
         node[i].probed_twice = node[i].probed_twice & ~node[k].tag
     }
-    node[k].replies = 0; node[k].positions = 0; node[k].best_position = 0; node[k].cluster_ids = 0
+    node[k].replies = 0; node[k].positions = 0; node[k].best_position = 0
 }
 
 inline become_follower(k) { /* Raft.rpc: replies to the old role count no more */
@@ -145,7 +145,6 @@ inline count_votes() { /* Candidate.count_votes and Raft.become_leader */
         assert(!no_op_index[self.term]); /* Election Safety */
         become(LEADER);
         has_leader[self.term] = true; has_had_leader = true;
-        leader_cluster_id[self.term] = self.cluster_id;
         no_op_index[self.term] = LENGTH(self.log) + 1;
         propose();
         check_leader_completeness())
@@ -222,7 +221,6 @@ inline lose_state() { /* a restart without a file: Startup.recover */
     IF((count > 0 || !has_had_leader) && (!LOST_AT_ONCE || j < LOST_AT_ONCE),
         become(RECOVERING); losses = losses + (LOSSES > 0);
         self.term = 0; self.has_voted = false; self.log = 0; self.vote_floor = 0;
-        self.cluster_id = 0;
         EACH(j) { /* Recovery.end_round: a peer that restarts between two rounds has a new id */
             IF(node[j].role == RECOVERING && MUTANT != NO_PROCESS_IDS
                 && (self.probed_once & ~self.probed_twice & node[j].tag), start_over(j))
@@ -237,8 +235,7 @@ inline on_probe(other) { /* Startup.on_probe on the peer, and Recovery.on_reply 
     if
     :: IS_LAST_ROUND ->
         peer.probed_twice = peer.probed_twice | self.tag;
-        self.cluster_ids = self.cluster_ids | peer.cluster_id;
-        IF(peer.cluster_id && (!peer.vote_floor || MUTANT == POSITION_BEFORE_CATCHING_UP),
+        IF(peer.role != RECOVERING && (!peer.vote_floor || MUTANT == POSITION_BEFORE_CATCHING_UP),
             self.positions++; self.best_position = MAX(self.best_position, LAST(peer.log)))
     :: else -> peer.probed_once = peer.probed_once | self.tag
     fi;
@@ -247,19 +244,11 @@ inline on_probe(other) { /* Startup.on_probe on the peer, and Recovery.on_reply 
 
 #define OVERLAPS (self.positions > (MUTANT == NO_OVERLAP -> 0 : NODES - MAJORITY))
 
-inline decide(id) { /* Recovery.decide. `id` is one of the two cluster ids that the scope has. */
-    if
-    :: !self.highest_term && (self.cluster_ids & id) -> /* Recovery.first_state */
-        self.cluster_id = id
-    :: !self.highest_term && !self.cluster_ids && self.is_first && id == chosen_ids + 1 ->
-        self.cluster_id = id; chosen_ids++
-    :: self.highest_term && OVERLAPS && self.cluster_ids == id -> /* Recovery.recovered_state */
-        self.cluster_id = id; self.term = self.highest_term;
-        self.has_voted = (MUTANT != VOTE_NOT_SPENT);
-        self.vote_floor = (MUTANT != NO_FLOOR -> self.best_position : 0)
-    :: else
-    fi;
-    IF(self.cluster_id,
+inline decide() { /* Recovery.decide. Without a term, the node starts empty. */
+    IF(!self.highest_term || OVERLAPS,
+        IF(self.highest_term, /* Recovery.recovered_state */
+            self.term = self.highest_term; self.has_voted = (MUTANT != VOTE_NOT_SPENT);
+            self.vote_floor = (MUTANT != NO_FLOOR -> self.best_position : 0));
         become_follower(_pid); for (j : 1 .. TERMS) { assert(!self.match_index[j]) })
 }
 
@@ -275,14 +264,14 @@ c_code {
 #define RUNS (self.role != RECOVERING)
 #define LEADS_READ (read_term && self.role == LEADER && self.term == read_term)
 #define IS_PEER(k) (k < NODES && k != _pid)
-#define IS_IN_CLUSTER(k) (IS_PEER(k) && node[k % NODES].cluster_id == self.cluster_id)
+#define PEER_RUNS(k) (IS_PEER(k) && node[k % NODES].role != RECOVERING)
 #define WITH_PEER(k) \
-    ACTION(self.role == CANDIDATE && IS_IN_CLUSTER(k) && GRANTS_VOTE(node[k % NODES]), \
+    ACTION(self.role == CANDIDATE && PEER_RUNS(k) && GRANTS_VOTE(node[k % NODES]), \
         on_request_vote(k)) \
-    ACTION(LEADS_READ && IS_IN_CLUSTER(k) && node[k % NODES].term <= self.term, acknowledge(k)) \
+    ACTION(LEADS_READ && PEER_RUNS(k) && node[k % NODES].term <= self.term, acknowledge(k)) \
     ACTION(!RUNS && IS_PEER(k) && !HAS_REPLIED(node[k % NODES]), on_probe(k))
 #define WITH_ENTRIES(t, length) \
-    ACTION(t <= TERMS && length <= ENTRIES && RUNS && leader_cluster_id[t] == self.cluster_id \
+    ACTION(t <= TERMS && length <= ENTRIES && RUNS \
         && length <= LENGTH(leader_log[t]) && t >= self.term + (self.role == LEADER), \
         accept_entries(t, length))
 #define IN_TERM(t) WITH_ENTRIES(t, 1) WITH_ENTRIES(t, 2) WITH_ENTRIES(t, 3) \
@@ -296,21 +285,19 @@ active [NODES] proctype Actions() {
     IN_TERM(1) IN_TERM(2) IN_TERM(3)
     ACTION(self.role == CANDIDATE, count_votes())
     ACTION(self.role == LEADER && LENGTH(self.log) < ENTRIES, propose())
-    ACTION(READS && !read_must_see && self.role == FOLLOWER
-        && leader_cluster_id[self.term] == self.cluster_id, forward_requests())
+    ACTION(READS && !read_must_see && self.role == FOLLOWER && no_op_index[self.term],
+        forward_requests())
     ACTION(READS && !read_term && self.role == LEADER, read())
     ACTION(LEADS_READ, serve_reads())
     ACTION(!LOSSES || losses < LOSSES, lose_state())
     ACTION(!RUNS && self.replies, start_over(_pid))
-    ACTION(!RUNS && self.replies == FIRST_ROUND_REPLIES + NODES - 1, decide(1))
-    ACTION(!RUNS && self.replies == FIRST_ROUND_REPLIES + NODES - 1, decide(2))
+    ACTION(!RUNS && self.replies == FIRST_ROUND_REPLIES + NODES - 1, decide())
     od
 }
 
 init { /* For a first start, all nodes begin without state. */
     d_step {
-        IF(FIRST_START, node[0].is_first = true;
-            EACH(i) { node[i].role = RECOVERING; node[i].tag = 1 << i; node[i].cluster_id = 0 });
+        IF(FIRST_START, EACH(i) { node[i].role = RECOVERING; node[i].tag = 1 << i });
         i = 0; is_starting = false
     }
 }

@@ -24,7 +24,7 @@ from unittest.mock import patch
 import raft
 import tutorial
 from node import Body, Message
-from tools.cluster import CLUSTER_ID, BaseCluster, close_files, role_of, write
+from tools.cluster import BaseCluster, close_files, role_of, write
 from tools.why.narration import (
     SNAPSHOT,
     EntryView,
@@ -470,7 +470,7 @@ class RaftScenario(Scenario):
         node.random = fixed_random(self.ids.index(node_id) / len(self.ids))
         node.fail_stop = True
         server = self.module.ReplicatedServer(node)
-        first_state = self.module.HardState(0, None, CLUSTER_ID), self.module.Log()
+        first_state = self.module.HardState(), self.module.Log()
 
         def start() -> None:
             storage = self.module.FileStorage(node, self.folder)
