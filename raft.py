@@ -180,7 +180,8 @@ class Snapshot(NamedTuple):
     chunks: tuple[str, ...]
 
 
-INITIAL_SNAPSHOT = Snapshot(Position(0, 0), ())
+LOG_START = Position(0, 0)  # where an empty log ends
+INITIAL_SNAPSHOT = Snapshot(LOG_START, ())
 
 
 class Log:
@@ -282,7 +283,7 @@ class HardState(NamedTuple):
     voted_for: str | None = None  # the candidate that got its vote in that term
 
     # The paper assumes that a disk is never lost. Part 4 does not, and needs this:
-    vote_floor: Position | None = None  # set while the node rebuilds a lost log; see `Recovery`
+    vote_floor: Position = LOG_START  # a node that has lost its log votes as if it ended here
 
 
 class StateMachine(Protocol):
@@ -375,7 +376,8 @@ class Raft:
             self.role.serve_reads()
             self.role.replicate()
         self.snapshotter.step()
-        self.clear_vote_floor()
+        if self.has_caught_up():
+            self.vote_floor = LOG_START  # its own log speaks for it again, even if truncated later
         self.save()
 
     def save(self) -> None:
@@ -436,7 +438,6 @@ class Raft:
             request.term == self.term
             and self.voted_for in (None, candidate)
             and self.is_up_to_date(request.last)
-            and self.reaches_vote_floor(request.last)
         )
         if granted:
             self.voted_for = candidate  # saved before the reply leaves
@@ -451,26 +452,16 @@ class Raft:
             request.term > self.term
             and not self.role.has_live_leader()
             and self.is_up_to_date(request.last)
-            and self.reaches_vote_floor(request.last)
         )
         return {"vote_granted": granted}
 
     def is_up_to_date(self, last: Position) -> bool:
         """The election restriction: whether a log that ends at `last` is as good as this node's."""
-        return last >= self.log.last
-
-    def reaches_vote_floor(self, last: Position) -> bool:
-        """The same restriction for a node that has lost its log: it votes as if it still had it."""
-        return self.vote_floor is None or last >= self.vote_floor
+        return last >= max(self.log.last, self.vote_floor)
 
     def has_caught_up(self) -> bool:
-        """False while a node that has lost its log could not vote even for itself."""
-        return self.reaches_vote_floor(self.log.last)
-
-    def clear_vote_floor(self) -> None:
-        """Once the node has caught up, its own log speaks for it again."""
-        if self.has_caught_up():
-            self.vote_floor = None
+        """Whether the node would vote for its own log. That is false only if it has lost a log."""
+        return self.is_up_to_date(self.log.last)
 
     # The log and the state machine (section 5.3)
 
@@ -1658,7 +1649,7 @@ class FileStorage(Storage):
                 case {"snapshot": last}:
                     log = Log(Snapshot(Position(*last), tuple(chunks)))
                 case {"state": [term, vote, floor], "after": index, "entries": entries}:
-                    state = HardState(term, vote, floor and Position(*floor))
+                    state = HardState(term, vote, Position(*floor))
                     log.replace_after(index, [Entry(*entry) for entry in entries])
         if state is None:
             raise DamageError("it ends before the node's state")

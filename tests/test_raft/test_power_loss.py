@@ -138,7 +138,7 @@ class Acknowledged(NamedTuple):
             return "lost vote"
         if loaded.log[: len(self.log)] != self.log:
             return "lost entries"
-        if max(last_position(loaded.log), state.vote_floor or (0, 0)) < self.lost_position:
+        if max(last_position(loaded.log), state.vote_floor) < self.lost_position:
             return "lost vote floor"
         return None
 

@@ -132,7 +132,7 @@ inline become_candidate(new_term) { /* Raft.become_candidate, having seen the te
 }
 
 #define GRANTS_VOTE(it) (self.term >= it.term + it.has_voted \
-    && LAST(self.log) >= LAST(it.log) && LAST(self.log) >= it.vote_floor)
+    && LAST(self.log) >= MAX(LAST(it.log), it.vote_floor))
 
 inline on_request_vote(other) { /* Raft.on_request_vote, on a peer that GRANTS_VOTE */
     become_follower(other);
@@ -161,7 +161,7 @@ inline accept_entries(leader_term, length) { /* Follower.accept_entries */
     observe_term(_pid, leader_term); become_follower(_pid);
     IF(!HAS(self.log, PREFIX(leader_log[leader_term], length)),
         self.log = PREFIX(leader_log[leader_term], length));
-    IF(LAST(self.log) >= self.vote_floor, self.vote_floor = 0); /* Raft.clear_vote_floor */
+    IF(LAST(self.log) >= self.vote_floor, self.vote_floor = 0); /* Raft.end_turn */
     /* Leader.on_entries_reply. Only the entries of the leader's own term count. */
     IF(has_leader[self.term] && length >= no_op_index[self.term],
         self.match_index[self.term] = MAX(self.match_index[self.term], length);

@@ -315,7 +315,7 @@ LEADER_COMPLETENESS = [
         source="Raft paper, section 5.4.1",
         mutants={
             tutorial: Mutant("and theirs >= ours", ""),
-            raft: Mutant("last >= self.log.last", "True"),
+            raft: Mutant("last >= max(self.log.last, self.vote_floor)", "True"),
         },
         consequence="A server that lacks a committed write becomes leader, and the write is lost.",
         story="""n1 commits x=1 by replicating it to n2. n3 misses the write, and then starts an
@@ -335,7 +335,10 @@ LEADER_COMPLETENESS = [
         source="Raft paper, section 5.4.1",
         mutants={
             tutorial: Mutant("and theirs >= ours", "and theirs[1] >= ours[1]"),
-            raft: Mutant("last >= self.log.last", "last.log_index >= self.log.last_index"),
+            raft: Mutant(
+                "last >= max(self.log.last, self.vote_floor)",
+                "last.log_index >= self.log.last_index",
+            ),
         },
         consequence="A server with a long but stale log becomes leader, and a write is lost.",
         story="""Only n1 has y=1 and y=2, both from term 1. The others have committed x=1 in
@@ -417,7 +420,7 @@ PERSISTENCE = [
         source="Raft paper, figure 2",
         mutants={
             raft: Mutant(
-                "floor()\n        self.save()", "floor()\n        self.node.after(TICK, self.save)"
+                "later\n        self.save()", "later\n        self.node.after(TICK, self.save)"
             ),
         },
         consequence="A server acknowledges an entry and crashes before saving it, so it is lost.",
