@@ -237,6 +237,7 @@ class Log:
 
     def compact(self, snapshot: Snapshot, base: int) -> None:
         """Adopts a later snapshot of this log, and discards the entries up to `base`."""
+        assert snapshot.last > self.snapshot.last, "a position must identify a node's snapshot"
         assert self.base <= base <= snapshot.last.log_index <= self.last_index
         del self.entries[: base - self.base]
         self.snapshot, self.base = snapshot, base
@@ -1154,7 +1155,8 @@ class Snapshotter:
         if self.incoming and self.incoming.is_complete():
             return self.install(Snapshot(self.incoming.last, tuple(self.incoming.chunks)))
         # Waiting longer for a larger snapshot keeps its cost in proportion to that of the writes.
-        if self.applied_size > SNAPSHOT_THRESHOLD + self.snapshot_size:
+        is_due = self.applied_size > SNAPSHOT_THRESHOLD + self.snapshot_size
+        if is_due and self.raft.last_applied > self.raft.log.snapshot.last.log_index:
             return self.take()
         return None
 
@@ -1193,7 +1195,8 @@ class Snapshotter:
         last = Position(request.last_included_term, request.last_included_index)
         if self.raft.matches_leader_at(*last):
             return {"done": True}
-        # Two leaders may cut the same state into different chunks, so the term is part of the id.
+        # A node takes only one snapshot at an index. But two nodes may cut the same state into
+        # different chunks, so the leader's term is part of the id.
         id = request.term, last.log_index
         if self.incoming is None or id > self.incoming.id:
             self.incoming = IncomingSnapshot(id, last, request.chunk_count)

@@ -731,6 +731,19 @@ def test_7_a_large_snapshot_is_taken_less_often_than_a_small_one() -> None:
     assert snapshots_taken("x" * 10_000) < snapshots_taken("x")
 
 
+def test_7_a_node_never_takes_a_second_snapshot_at_the_same_index() -> None:
+    """Its keys could be in another order, and a follower would splice the chunks of both."""
+    node = leader()
+    write_and_compact(node)
+    snapshot = node.raft.log.snapshot
+    node.raft.snapshotter.on_time_spent(60)  # a stall, while there was nothing to apply
+    keep_leading(node, 0.2)
+    assert node.raft.log.snapshot is snapshot
+    node.request("n0", write(8))
+    keep_leading(node, 0.2)
+    assert node.raft.log.snapshot.last > snapshot.last
+
+
 def test_7_a_follower_that_is_slightly_behind_needs_no_snapshot() -> None:
     node = leader()
     keep_leading(node, MIN_TIMEOUT + TICK)
