@@ -1231,7 +1231,7 @@ MAX_BACKLOG = 1_000  # requests or commands that may wait at a node
 BATCH_SIZE = 10_000  # bytes of requests in one command
 REQUEST_TIMEOUT = 0.9  # seconds that a node works on a request; its client waits at least 1 s
 SESSION_WINDOW = 8_000_000  # bytes of cached replies; must be the same on all nodes
-REPLY_OVERHEAD = 280  # bytes that each cached reply counts, in addition to a txn's results
+REPLY_OVERHEAD = 280  # bytes that each cached reply counts, in addition to its length
 CHUNK_SIZE = 100_000  # characters in one chunk of a snapshot
 ITEM_OVERHEAD = 50  # characters that each item counts in addition, for the time that it takes
 
@@ -1330,7 +1330,7 @@ class ReplicatedServer(Server):
         for client, op, digest in requests:
             if not (res := self.sessions.reply_if_copy(digest, checked_index)):
                 res = self.apply(op)
-                self.sessions.remember(digest, res, index)
+                self.sessions.remember(digest, index, encode(res))
             if should_reply:
                 self.reply(client, op, res)
 
@@ -1350,7 +1350,7 @@ class ReplicatedServer(Server):
                     sessions = Sessions(evicted_index=index)
                 case {"replies": replies}:
                     for digest, reply in replies:
-                        sessions.add(digest, *reply)
+                        sessions.remember(digest, *reply)
                 case {"items": pairs}:
                     items.update(pairs)
             yield
@@ -1479,13 +1479,14 @@ class Sessions:
     """
 
     def __init__(self, evicted_index: int = 0) -> None:
-        # By the request's digest, oldest first: the reply as JSON, its size, and its entry's index
-        self.replies: OrderedDict[str, tuple[str, int, int]] = OrderedDict()
+        # By the request's digest, oldest first: its entry's index, and the reply as JSON. As
+        # objects, a reply could take many times the memory.
+        self.replies: OrderedDict[str, tuple[int, str]] = OrderedDict()
         self.size = 0
         self.evicted_index = evicted_index  # of the last reply that was evicted
 
     def cached_reply(self, digest: str) -> Body | None:
-        return json.loads(self.replies[digest][0]) if digest in self.replies else None
+        return json.loads(self.replies[digest][1]) if digest in self.replies else None
 
     def reply_if_copy(self, digest: str, checked_index: int) -> Body | None:
         """Returns the reply for a request that may have been applied before; None if it is new."""
@@ -1493,18 +1494,13 @@ class Sessions:
             return RPCError.timeout("too old to know whether it was applied before").to_json()
         return self.cached_reply(digest)
 
-    def remember(self, digest: str, res: Body, index: int) -> None:
-        text = encode(res)  # as objects, it could take many times the memory
-        size = REPLY_OVERHEAD + (len(text) if "txn" in res else 0)  # other replies are short
-        self.add(digest, text, size, index)
-
-    def add(self, digest: str, text: str, size: int, index: int) -> None:
-        self.replies[digest] = text, size, index
-        self.size += size
+    def remember(self, digest: str, index: int, reply: str) -> None:
+        """Caches a reply. Its text is the same on all nodes, so all evict the same ones."""
+        self.replies[digest] = index, reply
+        self.size += REPLY_OVERHEAD + len(reply)
         while self.size > SESSION_WINDOW:
-            _digest, oldest = self.replies.popitem(last=False)
-            _text, oldest_size, self.evicted_index = oldest
-            self.size -= oldest_size
+            _digest, (self.evicted_index, oldest) = self.replies.popitem(last=False)
+            self.size -= REPLY_OVERHEAD + len(oldest)
 
 
 # ==================================================================================================
@@ -1947,10 +1943,10 @@ def transact(state: Map, txn: list[Any]) -> tuple[Map, Body]:
             value_size = len(encode(map[k]))
             size += value_size  # an append costs as much as a read of its list
             if value_size > MAX_VALUE_SIZE:
-                text = f"the list at key {k!r:.100} would exceed {MAX_VALUE_SIZE:,} bytes"
+                text = f"the list at key {encode(k):.100} would exceed {MAX_VALUE_SIZE:,} bytes"
                 return state, RPCError.abort(text).to_json()
         else:
-            text = f"cannot append to key {k!r:.100}: its value {brief(old)} is not a list"
+            text = f"cannot append to key {encode(k):.100}: its value {brief(old)} is not a list"
             return state, RPCError.malformed_request(text).to_json()
         results.append([f, k, v])
         size += len(encode(results[-1])) + 1
@@ -1972,10 +1968,15 @@ def json_equal(a: Any, b: Any) -> bool:
 
 
 def brief(value: Any) -> str:
-    """Formats a value for an error message, in a time that does not depend on its size."""
+    """Formats a value for an error message, in a time that does not depend on its size.
+
+    A string, an integer, a boolean or null appears as in the tutorial's Ruby, up to 100 characters.
+    """
     if type(value) in CONTAINERS and value:
         return "[...]" if type(value) is list else "{...}"
-    return f"{value[:100] if type(value) is str else value!r:.100}"
+    if value is None:
+        return ""
+    return (value if type(value) is str else encode(value))[:100]
 
 
 TrieNode = Any  # a leaf (a dict of up to 64 items), or a branch (a list of 32 nodes)
@@ -2162,7 +2163,7 @@ def main() -> None:
        definite error.
     2. Retries and pipelining are safe. A request that writes, sent again unchanged and to any node,
        takes effect once and gets the original reply, as long as that is among the last 8 MB of
-       replies to all clients (28,000 writes). A retried read reads again. Error 11 (temporarily
+       replies to all clients (26,000 writes). A retried read reads again. Error 11 (temporarily
        unavailable) means that this attempt had no effect; another attempt may have had one.
     3. Values compare as JSON: true is not 1, but 1 equals 1.0.
     4. Safety does not depend on clocks. A node that is cut off from the majority serves no read.

@@ -57,6 +57,26 @@ def test_a_cas_writes_only_if_the_value_matches() -> None:
     assert old.apply(cas(7, 2, 3)) == (old, NOT_FOUND)
 
 
+@pytest.mark.parametrize(
+    ("expected", "stored", "text"),
+    [
+        ("a", "b c", "expected a, but had b c"),
+        ("", 'it\'s "é"\n', 'expected , but had it\'s "é"\n'),
+        (True, False, "expected true, but had false"),
+        (-1, "-1", "expected -1, but had -1"),
+        (None, 1.5, "expected , but had 1.5"),
+    ],
+)
+def test_a_failed_cas_has_the_tutorials_text(expected: Any, stored: Any, text: str) -> None:
+    assert Map({1: stored}).apply(cas(1, expected, 0))[1]["text"] == text
+
+
+def test_a_failed_cas_abbreviates_large_values() -> None:
+    state = Map({1: "x" * 101, 2: [1]})
+    assert state.apply(cas(1, {"a": 1}, 0))[1]["text"] == f"expected {{...}}, but had {'x' * 100}"
+    assert state.apply(cas(2, 10**100, 0))[1]["text"] == f"expected {10**99}, but had [...]"
+
+
 def test_an_unknown_operation_is_error_10() -> None:
     with pytest.raises(RPCError, match="error 10: no such operation: fly"):
         Map().apply({"type": "fly", "key": 1})
@@ -101,6 +121,13 @@ def test_a_transaction_that_appends_to_a_non_list_changes_nothing() -> None:
     reply = {"type": "error", "code": 12, "text": text}
     assert old.apply(txn(["w", 1, "b"], ["append", 0, 2])) == (old, reply)
     assert old.map == {0: 0, 1: "a"}
+
+
+def test_a_transaction_quotes_a_key_as_json() -> None:
+    """Python's repr would depend on its version of Unicode, so replicas could reply differently."""
+    key = "\U0001fae9"
+    _, reply = Map({key: True}).apply(txn(["append", key, 2]))
+    assert reply["text"] == r'cannot append to key "\ud83e\udee9": its value true is not a list'
 
 
 # Large maps

@@ -440,6 +440,17 @@ def test_snapshots_keep_memory_bounded_by_caching_replies_as_text() -> None:
     assert memory < 3_000_000
 
 
+def test_snapshots_keep_memory_bounded_by_counting_long_errors(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(raft, "SESSION_WINDOW", 10_000)
+    cluster = started(1)
+    cluster.ask("n0", write("\U0001f600" * 100))
+    for _ in range(40):
+        cluster.ask("n0", {"type": "cas", "key": 1, "from": "\U0001f601" * 100, "to": 0})
+    assert sum(map(len, cluster.servers["n0"].snapshot())) < 1.5 * raft.SESSION_WINDOW
+
+
 def test_snapshots_keep_memory_and_disk_within_a_multiple_of_the_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

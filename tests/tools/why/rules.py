@@ -478,7 +478,7 @@ CLIENTS = [
         quote="""If it receives a command whose serial number has already been executed, it
             responds immediately without re-executing the request.""",
         source="Raft paper, section 8",
-        mutants={raft: Mutant("self.sessions.remember(digest, res, index)", "pass")},
+        mutants={raft: Mutant("self.sessions.remember(digest, index, encode(res))", "pass")},
         consequence="A retried write is applied twice, and undoes a later write.",
         story="""A client that gets no reply cannot know whether its request or the reply was lost,
             so it retries. Here one client writes x=1, another writes x=2, and then the first one
