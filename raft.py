@@ -1576,7 +1576,9 @@ class RecordFile:
         self.sync()
 
     def sync(self) -> None:
-        os.fsync(self.file.fileno())
+        sync(self.file.fileno())
+        if os.fstat(self.file.fileno()).st_nlink == 0:
+            raise OSError("it was removed while the node was running")
         self.write(self.length_line(self.length), 0)
 
     def write(self, data: bytes, offset: int) -> None:
@@ -1721,11 +1723,19 @@ class FileStorage(Storage):
             raise SystemExit(f"{self.path} cannot be used: {error}. {hint}") from None
 
 
+def sync(descriptor: int) -> None:
+    """Waits until a file or a folder is on the disk."""
+    if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync leaves it in the drive's cache
+        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+    else:
+        os.fsync(descriptor)
+
+
 def sync_folder(folder: Path) -> None:
     """Makes the names in a folder durable."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync(descriptor)
     finally:
         os.close(descriptor)
 

@@ -24,6 +24,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 from itertools import product
 from pathlib import Path, PurePosixPath
+from types import SimpleNamespace
 from typing import NamedTuple, cast
 from unittest.mock import patch
 
@@ -128,6 +129,12 @@ class Folder:
 
     def sync(self) -> None:
         self.listings: list[dict[str, File | Folder]] = [self.children]  # any one may survive
+
+    def count_links(self, file: File) -> int:
+        children = self.children.values()
+        return sum(
+            it.count_links(file) if isinstance(it, Folder) else it is file for it in children
+        )
 
     def freeze(self) -> FrozenFolder:
         return FrozenFolder(
@@ -261,6 +268,10 @@ class Disk:
         self.before("ftruncate")
         self.file(descriptor).change(Truncate(size))
 
+    def fstat(self, descriptor: int) -> SimpleNamespace:
+        self.before("fstat")
+        return SimpleNamespace(st_nlink=self.root.count_links(self.file(descriptor)))
+
     def fsync(self, descriptor: int) -> None:
         item = self.descriptors[descriptor]
         try:
@@ -301,3 +312,16 @@ class Disk:
 
     def close(self, descriptor: int) -> None:
         pass
+
+
+class MacDisk(Disk):
+    """As on macOS, fsync leaves the data in the drive's cache, and only F_FULLFSYNC saves it."""
+
+    F_FULLFSYNC = 51
+
+    def fsync(self, descriptor: int) -> None:
+        pass
+
+    def fcntl(self, descriptor: int, command: int) -> None:
+        assert command == self.F_FULLFSYNC
+        super().fsync(descriptor)

@@ -291,7 +291,7 @@ def test_damage_is_detected_anywhere_in_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", 200)
-    monkeypatch.setattr("os.fsync", lambda file: None)
+    monkeypatch.setattr("raft.sync", lambda descriptor: None)
     cluster = filled(1, tmp_path)
     node = cluster.nodes["n0"]
     cluster.kill("n0")
@@ -385,7 +385,7 @@ def test_snapshots_do_not_stall_the_node(
     """No message or record exceeds the chunk size, and writes during the transfer are kept."""
     monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", 3_000)
     monkeypatch.setattr(raft, "CHUNK_SIZE", 1_000)
-    monkeypatch.setattr("os.fsync", lambda file: None)
+    monkeypatch.setattr("raft.sync", lambda descriptor: None)
     cluster, rng = started(folder=tmp_path), Random(1)
     cluster.cut("n2")
     for letter in "xyz":
@@ -458,7 +458,7 @@ def test_snapshots_keep_memory_and_disk_within_a_multiple_of_the_data(
     monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", 100_000)
     monkeypatch.setattr(raft, "SESSION_WINDOW", 20_000)
     monkeypatch.setattr(raft, "CHUNK_SIZE", 10_000)
-    monkeypatch.setattr("os.fsync", lambda file: None)
+    monkeypatch.setattr("raft.sync", lambda descriptor: None)
     cluster, data = started(folder=tmp_path), 20 * 5_000
     cluster.kill("n2")
     cluster.advance(1)

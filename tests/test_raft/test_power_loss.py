@@ -23,7 +23,7 @@ import pytest
 import raft
 from node import Body, Message, Node
 from raft import Entry, HardState, Log, Position, ReplicatedServer
-from support.disk import Disk, File, FrozenFolder, Image, Write, power_loss_images
+from support.disk import Disk, File, FrozenFolder, Image, MacDisk, Write, power_loss_images
 from tools.cluster import Single, chunks, command, write
 from tools.world import InProcessNode
 from workbench.run.virtual_node import Exited, Killed
@@ -314,8 +314,8 @@ class Run:
 class Checker:
     """Checks each state that a power loss could leave, and remembers what it has checked."""
 
-    def __init__(self) -> None:
-        self.disk = Disk()
+    def __init__(self, disk: Disk) -> None:
+        self.disk = disk
         self.folder = self.disk.path(FOLDER)
         self.states: set[Image] = set()
         self.loaded: dict[Image, Loaded] = {}
@@ -356,10 +356,15 @@ class Checker:
 
 
 @pytest.fixture
-def checker() -> Iterator[Checker]:
-    checker = Checker()
+def checker(request: pytest.FixtureRequest) -> Iterator[Checker]:
+    checker = Checker(getattr(request, "param", Disk)())
     with checker.disk.mounted(), patch.object(raft, "SNAPSHOT_THRESHOLD", 0):
         yield checker
+
+
+@pytest.mark.parametrize("checker", [MacDisk], indirect=True)
+def test_a_power_loss_loses_nothing_on_macos(checker: Checker) -> None:
+    checker.check()
 
 
 def test_a_power_loss_loses_nothing_that_was_acknowledged(

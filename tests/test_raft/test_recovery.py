@@ -279,7 +279,7 @@ def test_4_the_order_of_node_ids_does_not_matter(
 def test_4_any_node_may_restart_at_any_message_of_the_first_start(
     victim: str, is_late: bool, has_files: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("os.fsync", lambda file: None)
+    monkeypatch.setattr("raft.sync", lambda descriptor: None)
     for messages in count():
         cluster = RaftCluster(folder=tmp_path / str(messages) if has_files else None, is_blank=True)
         for _ in range(messages):

@@ -117,7 +117,7 @@ def test_an_abandoned_snapshot_leaves_no_trace_in_the_next(tmp_path: Path) -> No
     assert contents(node) == {"k0": 3}
 
 
-@pytest.mark.parametrize("operation", ["pwrite", "fsync", "rename"])
+@pytest.mark.parametrize("operation", ["os.pwrite", "raft.sync", "os.rename"])
 def test_a_disk_error_while_installing_a_snapshot_stops_the_node(
     operation: str, tmp_path: Path
 ) -> None:
@@ -125,12 +125,26 @@ def test_a_disk_error_while_installing_a_snapshot_stops_the_node(
     hear(node, "n0", append(1, (0, 0), 1, 2))
     full = OSError(errno.ENOSPC, "No space left")
     message = r"n1.raft cannot be used: \[Errno 28\] No space left\. "
-    with patch.object(os, operation, side_effect=full), pytest.raises(Exited, match=message):
+    with patch(operation, side_effect=full), pytest.raises(Exited, match=message):
         for chunk in chunks(5, 2, {"k0": 3}):
             assert not node.hear("n0", "install_snapshot", **chunk)["done"]
         node.advance(0.1)
     node.start("n1")
     assert (node.raft.log.base, node.raft.log.last) == (0, (1, 2))
+
+
+@pytest.mark.parametrize("is_copied_back", [False, True])
+def test_a_node_whose_file_was_removed_exits_before_it_acknowledges(
+    is_copied_back: bool, tmp_path: Path
+) -> None:
+    node, path = Single("n1", folder=tmp_path), tmp_path / "n1.raft"
+    content = path.read_bytes()
+    path.unlink()
+    if is_copied_back:
+        path.write_bytes(content)
+    with pytest.raises(Exited, match=r"n1\.raft cannot be used: it was removed"):
+        hear(node, "n0", append(1, (0, 0), 1))
+    assert not node.messages_to("n0")
 
 
 @pytest.mark.parametrize("error", [MemoryError(), OSError(errno.EIO, "I/O error")])

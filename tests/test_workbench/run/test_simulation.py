@@ -204,9 +204,13 @@ def echo(msg):
 """
 
 
-def test_kill_can_strike_between_file_operations_and_releases_locks(tmp_path: Path) -> None:
+@pytest.mark.parametrize("sync", ["os.fsync(", "(lambda fd: fcntl.fcntl(fd, fcntl.F_FULLFSYNC))("])
+def test_kill_can_strike_between_file_operations_and_releases_locks(
+    sync: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("fcntl.F_FULLFSYNC", 51, raising=False)  # as on macOS
     args = "--rate 50 --concurrency 300 --nemesis kill --nemesis-interval 0.5 --kill-targets one"
-    run = simulate(tmp_path, FILES, f"-w echo {args} -- {tmp_path}")
+    run = simulate(tmp_path, FILES.replace("os.fsync(", sync), f"-w echo {args} -- {tmp_path}")
     assert not problems(run)
     (log,) = tmp_path.glob("*/node-logs/n0.log")
     last_lines = re.findall(r"\d  (.*)\n.*--- n0: killed", log.read_text())

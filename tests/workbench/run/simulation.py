@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import builtins
+import fcntl
 import inspect
 import io
 import json
@@ -45,6 +46,7 @@ MAX_EVENTS_PER_SECOND = 20_000
 MAX_TURN_SECONDS = 5.0
 # The originals of functions that are patched while a node runs.
 REAL_OPEN, REAL_CONNECT, REAL_BREAKPOINT_HOOK = open, sqlite3.connect, sys.breakpointhook
+REAL_FCNTL = fcntl.fcntl
 # The functions of `os` that a kill can precede, and what each does in a simulation. A sync does
 # nothing, because killing a process leaves the operating system's page cache intact.
 FILE_OPERATIONS: dict[str, Callable[..., object]] = {
@@ -160,6 +162,7 @@ class SimulatedNode:
             (sys, "breakpointhook", _breakpoint),
             (sqlite3, "connect", self._connect),
             (builtins, "open", self._open),
+            (fcntl, "fcntl", self._fcntl),
             *((os, name, partial(self._after_step, f)) for name, f in FILE_OPERATIONS.items()),
         )
 
@@ -315,6 +318,11 @@ class SimulatedNode:
     def _after_step(self, operation: Callable[..., object], *args: Any, **options: Any) -> object:
         self._step()
         return operation(*args, **options)
+
+    def _fcntl(self, file: Any, command: int, *args: Any) -> object:
+        if command == getattr(fcntl, "F_FULLFSYNC", None):  # the sync of macOS
+            return self._after_step(FILE_OPERATIONS["fsync"], file)
+        return REAL_FCNTL(file, command, *args)
 
     def _connect(self, *args: Any, **options: Any) -> Database:
         database: Database = REAL_CONNECT(*args, **{**options, "factory": Database})
