@@ -1719,7 +1719,7 @@ class FileStorage(Storage):
             hint = "Stop it, or use another --data-dir."
             raise SystemExit(f"{self.path} is locked by another process. {hint}") from None
         except OSError as error:
-            hint = "Check that the disk works, has space, and is writable."
+            hint = "Check that the disk works, has space, and is writable. Then restart the node."
             raise SystemExit(f"{self.path} cannot be used: {error}. {hint}") from None
 
 

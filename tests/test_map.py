@@ -128,6 +128,8 @@ def test_a_transaction_quotes_a_key_as_json() -> None:
     key = "\U0001fae9"
     _, reply = Map({key: True}).apply(txn(["append", key, 2]))
     assert reply["text"] == r'cannot append to key "\ud83e\udee9": its value true is not a list'
+    _, reply = Map({key: ["x" * 100_000]}).apply(txn(["append", key, 2]))
+    assert reply["text"] == r'the list at key "\ud83e\udee9" would exceed 100,000 bytes'
 
 
 # Large maps

@@ -184,7 +184,7 @@ def written_for_other_nodes(folder: Path) -> None:
 
 
 def written_in_another_format(folder: Path) -> None:
-    with patch.object(raft, "FILE_FORMAT", raft.FILE_FORMAT - 1):
+    with patch.object(raft, "FILE_FORMAT", 1):
         Single("n1", folder=folder).kill("n1")
 
 

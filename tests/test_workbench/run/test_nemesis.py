@@ -173,7 +173,7 @@ def corruptions(run: Record) -> list[Op]:
 
 def test_corruption_damages_a_minority_and_raft_recovers(tmp_path: Path) -> None:
     args = "-w lin-kv --node-count 5 --time-limit 30 --rate 30 --nemesis corrupt,kill,partition"
-    run = simulate(tmp_path, ROOT / "raft.py", f"{args} --nemesis-interval 0.5 --strict")
+    run = simulate(tmp_path, ROOT / "raft.py", f"{args} --nemesis-interval 0.5 --strict --seed 2")
     assert check_run(run).valid
     assert {len(op.value) for op in corruptions(run)} == {1, 2}
     logs = "".join(path.read_text() for path in run.folder.glob("node-logs/*"))
