@@ -29,25 +29,27 @@ REPLICATION_INTERVAL = 0.05  # how often a leader sends new entries
 
 
 class Map:
-    """The state machine: a map from keys to values."""
+    """The state machine: an immutable map from keys to values."""
 
-    def __init__(self) -> None:
-        self.map: dict[Any, Any] = {}
+    def __init__(self, map: dict[Any, Any] | None = None) -> None:
+        self.map = map or {}
 
-    def apply(self, op: Body) -> Body:
-        """Applies an operation such as {"type": "read", "key": 1}, and returns the reply's body."""
-        key = op["key"]
+    def apply(self, op: Body) -> tuple[Map, Body]:
+        """Applies an operation such as {"type": "read", "key": 1}.
+
+        Returns the resulting Map and the body of the reply. This Map does not change.
+        """
+        k = op["key"]
         if op["type"] == "write":
-            self.map[key] = op["value"]
-            return {"type": "write_ok"}
-        if key not in self.map:
-            return RPCError.key_does_not_exist("not found").to_json()
+            return Map(self.map | {k: op["value"]}), {"type": "write_ok"}
+        if k not in self.map:
+            return self, RPCError.key_does_not_exist("not found").to_json()
         if op["type"] == "read":
-            return {"type": "read_ok", "value": self.map[key]}
-        if self.map[key] != op["from"]:
-            return RPCError.precondition_failed(f"expected {op['from']}").to_json()
-        self.map[key] = op["to"]
-        return {"type": "cas_ok"}
+            return self, {"type": "read_ok", "value": self.map[k]}
+        if self.map[k] != op["from"]:
+            text = f"expected {op['from']}, but had {self.map[k]}"
+            return self, RPCError.precondition_failed(text).to_json()
+        return Map(self.map | {k: op["to"]}), {"type": "cas_ok"}
 
 
 def majority(count: int) -> int:
@@ -318,7 +320,7 @@ class Raft:
             id = request["src"], request["body"]["msg_id"]
             # A retried request is not applied again; it gets the cached reply (8).
             if id not in self.replies:
-                self.replies[id] = self.state_machine.apply(request["body"])
+                self.state_machine, self.replies[id] = self.state_machine.apply(request["body"])
             if self.state == "leader":
                 self.node.reply(request, self.replies[id])
 

@@ -1,4 +1,4 @@
-"""Tests for the ways in which tutorial.py differs from Maelstrom's tutorial.
+"""Tests for tutorial.py's Map, and for the ways in which it differs from Maelstrom's tutorial.
 
 test_raft/test_mutants.py covers its safety rules.
 """
@@ -6,8 +6,16 @@ test_raft/test_mutants.py covers its safety rules.
 from __future__ import annotations
 
 from tools.why.scenario import Scenario
+from tutorial import Map
 
 WRITE = {"type": "write", "key": 1, "value": 7, "msg_id": 50}
+
+
+def test_the_map_is_immutable_as_in_chapter_1() -> None:
+    old = Map({1: 2})
+    for op in WRITE, {"type": "cas", "key": 1, "from": 2, "to": 7}:
+        new, _ = old.apply(op)
+        assert (old.map, new.map) == ({1: 2}, {1: 7})
 
 
 def test_denying_a_vote_does_not_reset_the_election_deadline() -> None:
