@@ -81,8 +81,9 @@ FINDINGS = [
         edges=["ww", "wr"],
         allows_rw=True,
     ),
-    example("no-election", wait=6 * SECOND, received=120),
+    example("no-election", start=SECOND, wait=6 * SECOND, received=120),
     example("commit-stalled", entry=(6, 134), holders=["n0", "n2"], commit=130, delay=4 * SECOND),
+    example("elections-failed", case="stopped", requested_at=3 * SECOND, led_at=9 * SECOND),
     example("elections-failed", case="split", terms=14, first=1, last=14),
     example("elections-failed", case="denied", terms=14, first=1, last=14),
     example("elections-failed", case="granted", terms=14, first=1, last=14, granted=9),
@@ -154,9 +155,14 @@ FINDINGS = [
     example("stdout-stuck", 0, case="no-newline", output=ECHO_OK),
     example("stdout-stuck", 0, case="closed"),
     example("stdout-stuck", 0, case="silent"),
-    example("stdin-unread", 0, case="waiting", chain=[WAITING]),
-    example("stdin-unread", 0, case="starting", chain=[{"node": "n0", "since": 0}]),
-    example("stalled-handler", 0, 1, 2, type="echo", peer="lin-kv", received_at=SECOND),
+    example("stdin-unread", 0, case="waiting", chain=[WAITING], until=2 * SECOND),
+    example(
+        "stdin-unread", 0, case="starting", chain=[{"node": "n0", "since": 0}], until=10 * SECOND
+    ),
+    example(
+        "stalled-handler", 0, 1, 2, type="echo", peer="lin-kv", received_at=SECOND, until=2 * SECOND
+    ),
+    example("node-unavailable", 0, case="silent", start=SECOND, duration=3 * SECOND),
     example("node-unavailable", 0, case="down"),
     example("node-unavailable", 0, case="undelivered"),
     example("node-unavailable", 0, case="killed", stopped_at=SECOND),
@@ -175,7 +181,9 @@ FINDINGS = [
     example("duplicate-reply", client="c1", senders=["n0"], first=ECHO_OK, second=ECHO_OK),
     example("contradictory-replies", client="c1", senders=["n0"], first=ECHO_OK, second=BODIES[6]),
     bad_reply("no-type", "init", '{"InitOk": {"in_reply_to": 1}}', expected=INIT_OK),
-    example("raft-checked", checked=["election-safety", "log-matching"], until=10**9),
+    example("raft-checked", checked=["election-safety", "log-matching"]),
+    example("raft-checked", checked=["election-safety"], case="too-large", until=SECOND),
+    example("raft-checked", checked=["election-safety"], case="too-many", until=SECOND),
     example(
         "raft-unchecked",
         case="missing-reply-field",
@@ -197,7 +205,8 @@ def examples() -> Iterator[tuple[Finding, Record]]:
         yield [*raft.check(record)][-1], record
     record = record_of(anomalies.history(anomalies.WROTE_1), has_clients=True)
     outage = example("stopped-serving", failures=350, fault_free=19 * SECOND, longest=7 * SECOND)
-    yield replace(outage, events=[1]), record
+    yield outage.with_details(start=SECOND, is_final=True), record
+    yield outage.with_details(case="first", start=0, end=30 * SECOND), record
     journal = Journal(Envelope(id, "c1", "n0", 0, "", body) for id, body in enumerate(BODIES))
     for finding in [*(protocol.validate(line) for line, *_ in protocol.LINES), *FINDINGS]:
         yield finding, Record(OPTIONS, Path(), journal=journal)

@@ -15,9 +15,10 @@ from support.raft_messages import Message, ack, append, campaign, changed, recor
 from support.simulated import findings, simulate
 from support.terminal import runnable
 from workbench.checkers import raft
-from workbench.checkers.overall import final_outage
+from workbench.checkers.overall import outages
 from workbench.checkers.raft import progress
 from workbench.clock import SECOND
+from workbench.model import journal
 from workbench.model.history import Op
 from workbench.model.record import Record
 from workbench.report.summary import count_warnings
@@ -70,8 +71,41 @@ OUTAGES = {
 @pytest.mark.parametrize("name", OUTAGES)
 def test_only_fault_free_time_counts_toward_an_outage(name: str) -> None:
     run, seconds = OUTAGES[name]
-    reported = [finding.details["fault_free"] for finding in final_outage(run)]
+    reported = [finding.details["fault_free"] for finding in outages(run)]
     assert reported == ([seconds * SECOND] if seconds else [])
+
+
+UNAVAILABLE_FOR_A_WHILE = """
+started_at = node.now()
+
+@node.on("generate")
+def generate(msg):
+    if {} <= node.now() - started_at < {}:
+        raise RPCError.temporarily_unavailable("busy")
+    node.reply(msg, {{"type": "generate_ok", "id": node.now()}})
+"""
+
+
+@pytest.mark.parametrize(("start", "end", "case"), [(5, 20, None), (0, 15, "first")])
+def test_an_outage_is_reported_even_if_the_cluster_serves_later(
+    start: int, end: int, case: str | None, tmp_path: Path
+) -> None:
+    program = UNAVAILABLE_FOR_A_WHILE.format(start, end)
+    run = simulate(tmp_path, program, "-w unique-ids --time-limit 30")
+    details = find(findings(run), "stopped-serving", case=case).details
+    assert (round(details["start"] / SECOND), round(details["end"] / SECOND)) == (start, end)
+
+
+def test_final_reads_that_fail_beside_one_that_is_served_are_no_outage() -> None:
+    """Nothing is served during the recovery, because nothing is requested."""
+    run = outage(0, [])
+    for process, time, type in [
+        *((process, 10 + process / 100, "invoke") for process in range(5)),
+        (4, 11, "ok"),
+        *((process, 15, "fail") for process in range(4)),
+    ]:
+        run.history.append(Op(process, type, "read", None, int(time * SECOND), len(run.history)))
+    assert not [*outages(run)]
 
 
 @pytest.mark.parametrize("flag", ["", "--strict"])
@@ -87,8 +121,9 @@ def test_an_outage_fails_only_a_strict_test(flag: str, tmp_path: Path) -> None:
 def test_an_assign_does_not_end_an_outage() -> None:
     """Kafka's final assign succeeds without a request."""
     run = outage(10, [])
-    run.history.append(Op(0, "ok", "assign", None, 11 * SECOND, len(run.history)))
-    assert [*final_outage(run)]
+    for type in "invoke", "ok":
+        run.history.append(Op(0, type, "assign", None, 11 * SECOND, len(run.history)))
+    assert [*outages(run)]
 
 
 def test_an_outage_does_not_hide_an_anomaly(tmp_path: Path) -> None:
@@ -121,6 +156,31 @@ def test_failed_elections_are_explained(rule: str, mutant: str, case: str, tmp_p
     assert "read-index" not in find(reported, "raft-checked").details["checked"]
 
 
+@pytest.mark.parametrize("faults", ["", "--nemesis loss --loss 1 --nemesis-interval 100"])
+def test_elections_that_stop_for_good_are_reported(faults: str, tmp_path: Path) -> None:
+    """All nodes campaign at the same time, and never again. With the loss, none even replies."""
+    source = (ROOT / "tests/nodes/tutorial.py").read_text()
+    source = source.replace("self.node.random.uniform(1, 2)", "1")
+    program = runnable(
+        tmp_path / "tutorial.py", source.replace('!= "leader" and', '== "follower" and')
+    )
+    run = simulate(tmp_path, program, f"-w lin-kv --node-count 3 --latency 100 {faults}")
+    stopped = find(findings(run), "elections-failed", case="stopped")
+    assert stopped.details["requested_at"] == pytest.approx(2.1 * SECOND, rel=0.1)
+
+
+@pytest.mark.parametrize(
+    ("limit", "value", "case"),
+    [("BODY_MEMORY_BUDGET", 20_000, "too-large"), ("MAX_MESSAGES_KEPT", 200, "too-many")],
+)
+def test_a_partial_check_of_the_invariants_gives_its_reason(
+    limit: str, value: int, case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(journal, limit, value)
+    run = simulate(tmp_path, ROOT / "tests/nodes/tutorial.py", "-w lin-kv --node-count 3")
+    assert find(findings(run), "raft-checked", case=case).details["until"] < 30 * SECOND
+
+
 def test_failed_elections_are_not_reported_if_the_cluster_recovers() -> None:
     denials = [
         message
@@ -146,6 +206,9 @@ def test_a_stuck_commit_index_is_reported(tmp_path: Path) -> None:
     find(findings(run), "commit-stalled", commit=2)
 
 
+WRITE = [Op(0, "invoke", "write", None, 0, 0), Op(0, "ok", "write", None, SECOND, 1)]
+
+
 def replicated(entry_term: int, followers: list[str], commit: int) -> list[Message]:
     """n1, the leader of term 2, replicates three entries, and later sends a commit index."""
     exchange = [campaign("n1", 2), vote("n2", "n1", 2)]
@@ -162,7 +225,7 @@ def replicated(entry_term: int, followers: list[str], commit: int) -> list[Messa
         (replicated(2, ["n2", "n3"], 2), [], False),  # it may count from another origin
         (replicated(2, ["n2", "n2"], 0), [], False),
         (replicated(1, ["n2", "n3"], 0), [], False),
-        (replicated(2, ["n2", "n3"], 0), [Op(0, "ok", "write", None, SECOND, 0)], False),
+        (replicated(2, ["n2", "n3"], 0), WRITE, False),
         (replicated(2, ["n2", "n3"], 0), [Op("nemesis", "info", "start-pause", None, 0, 0)], False),
     ],
 )

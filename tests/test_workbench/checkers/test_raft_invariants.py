@@ -36,6 +36,7 @@ from support.raft_messages import (
 from support.simulated import simulate
 from support.terminal import runnable
 from workbench.checkers.raft import check, progress
+from workbench.checkers.raft.parser import parse
 from workbench.model.edn import Keyword
 from workbench.model.finding import Code, Finding, RaftSafetyCode
 from workbench.model.history import Op
@@ -453,3 +454,9 @@ def test_long_wait_for_an_election_is_noted(
     monkeypatch.setattr(progress, "MAX_ELECTION_TIMEOUT", 5 * STEP)
     notes = check(recorded(campaign("n1", 1), *meanwhile, campaign("n1", 2)))
     assert ("no-election" in codes(notes)) == is_noted
+
+
+def test_a_wait_that_lasts_until_the_end_is_noted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(progress, "MAX_ELECTION_TIMEOUT", 5 * STEP)
+    run = recorded(campaign("n1", 1), *[CLIENT_READ] * 12)
+    find(progress.long_wait(run, parse(run)[0]), "no-election", nodes=["n1"])

@@ -62,6 +62,38 @@ def test_unread_stdin_is_reported_with_the_time_of_the_last_read(tmp_path: Path)
     assert matches(finding, "stdin-unread", chain=[{"node": "n0", "since": 2 * SECOND}])
 
 
+@pytest.mark.parametrize("evidence", ["this reply", "another reply", "a reply to a closed client"])
+def test_a_node_that_carries_on_after_a_silence_is_not_reported_as_hung(
+    evidence: str, tmp_path: Path
+) -> None:
+    messages = [
+        Envelope(0, "n0", "n0", SECOND, "hello", "{}"),
+        Envelope(1, "c8", "n0", 2 * SECOND, "cas", '{"msg_id": 5}', [2 * SECOND], 5),
+        Envelope(2, "c9", "n0", 2 * SECOND, "cas", '{"msg_id": 5}', [2 * SECOND], 5),
+    ]
+    timeout = RequestTimeout(3 * SECOND, 1, {"n0": Pipes(unread_since=SECOND)})
+    metadata = Metadata(unanswered=[timeout], interruption=Finding("interrupted"), end=4 * SECOND)
+    if client := {"this reply": "c8", "another reply": "c9"}.get(evidence):
+        messages.append(Envelope(3, "n0", client, 4 * SECOND, "cas_ok", "{}", in_reply_to=5))
+    else:
+        metadata.violation = Finding("late-reply", nodes=["n0"])
+    run = Record(options(1), tmp_path, [], Journal(messages), metadata)
+    (finding,) = timeouts.unanswered_requests(run)
+    assert matches(finding, "node-unavailable", case="silent", start=SECOND, duration=3 * SECOND)
+
+
+def test_a_handler_that_replies_late_is_not_reported_as_stalled(tmp_path: Path) -> None:
+    program = """
+@node.on("read")
+def read(msg):
+    reply = lambda: node.reply(msg, {"type": "read_ok", "value": 1})
+    node.rpc("lin-tso", {"type": "ts"}, lambda _: node.after(3, reply))
+"""
+    run = simulate(tmp_path, program, "-w lin-kv --time-limit 5 --operations '[0 0 :read [0 nil]]'")
+    assert "stalled-handler" not in codes(findings(run))
+    find(findings(run), "node-unavailable", case="silent")
+
+
 def test_an_operation_that_never_succeeds_is_reported_with_its_error(tmp_path: Path) -> None:
     error = {"type": "error", "code": 11, "text": "busy"}
     program = f"node.on('echo', lambda msg: node.reply(msg, {error}))"

@@ -53,7 +53,6 @@ from workbench.model.options import CAS_MISMATCH, CAS_NO_EFFECT, DEFAULT_BUDGET
 from workbench.model.verdict import UNKNOWN, Results, Verdict, combine_validity, reason
 
 MAX_SUSPECTS = 10  # how many failed writes to try as the source of a value; each needs a search
-MAX_SUSPECTS = 10  # failed writes to try as the source of a value; each takes another search
 # The depth-first search may visit this many configurations, plus two per operation.
 DEPTH_FIRST_BUDGET = 50_000
 # The budget bounds memory use, so a configuration costs one budget unit, plus its number of mask

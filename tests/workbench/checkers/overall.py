@@ -19,7 +19,15 @@ from dataclasses import replace
 from workbench.clock import MILLISECOND, SECOND
 from workbench.model.edn import Keyword, keyed
 from workbench.model.finding import Code, Finding
-from workbench.model.history import Op, client_events, fault_free_periods, is_served, show
+from workbench.model.history import (
+    Op,
+    Operation,
+    client_events,
+    fault_free_periods,
+    is_served,
+    operations,
+    show,
+)
 from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Record
 from workbench.model.verdict import (
@@ -95,20 +103,39 @@ def run_verdict(
     return Verdict(valid, parts, verdict.findings, verdict.files)
 
 
-def final_outage(record: Record) -> Iterator[Finding]:
-    """Yields a warning if the cluster served operations, but then stopped for the rest of the run.
+def outages(record: Record) -> Iterator[Finding]:
+    """Yields a warning for each long time without a served operation, if any was served at all."""
+    if record.options.may_reject_everything:
+        return
+    last: Op | None = None  # the latest completion of a served operation
+    failed: list[Operation] = []
+    # Kafka's assign succeeds without contacting a node.
+    for op in (each for each in operations(record.history) if each.f != "assign"):
+        if not is_served(op.completion):
+            failed.append(op)
+            continue
+        # One that was still pending does not show that the cluster would not have served another.
+        ended = [each for each in failed if each.end < op.start]
+        yield from _outage(record, last, ended, end=op.completion.time)
+        last, failed = op.completion if not last or op.end > last.time else last, []
+    if last:
+        yield from _outage(record, last, failed, end=None)
+
+
+def _outage(
+    record: Record, last: Op | None, failed: Sequence[Operation], end: int | None
+) -> Iterator[Finding]:
+    """Checks the time from the `last` served operation to `end` (ns), or to the end of the run.
 
     A fault that can stop a cluster excuses any outage, and so does the time that a correct cluster
     needs to recover.
     """
-    # Kafka's final assign succeeds without contacting a node.
-    last = next((op for op in reversed(record.history) if is_served(op) and op.f != "assign"), None)
-    if not last or record.options.may_reject_everything:
+    if len(failed) < MIN_OUTAGE_OPERATIONS:
         return
-    starts = [op.time for op in record.history[last.index :] if op.type == "invoke"]
+    since, starts = last.time if last else record.metadata.start, [op.start for op in failed]
     harmless = ("duplicate", "loss", "partition") if record.options.node_count == 1 else "duplicate"
     events = (op for op in record.history if not op.f.endswith(harmless))
-    periods = fault_free_periods(events, last.time, max(starts, default=0))
+    periods = fault_free_periods(events, since, max(starts))
     allowance = RECOVERY_DELAYS * record.options.latency * MILLISECOND
     lengths = [max(0, len(period) - allowance) for period in periods]
     failures = sum(start in period for start in starts for period in periods)
@@ -117,7 +144,11 @@ def final_outage(record: Record) -> Iterator[Finding]:
     ):
         yield warning(
             "stopped-serving",
-            last,
+            last or failed[0].invocation,
+            case=None if last else "first",
+            start=since,
+            end=end,
+            is_final=end is None,
             failures=failures,
             fault_free=sum(map(len, periods)),
             longest=max(map(len, periods)) if len(periods) > 1 else None,

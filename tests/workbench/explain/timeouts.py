@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -97,6 +97,8 @@ def _silent_nodes(record: Record) -> set[str]:
     clients = set(record.metadata.clients)  # excludes the clients that only set up the nodes
     calls = (call for call in record.calls.values() if call.request.src in clients)
     responsive = {call.request.dest for call in calls if call.reply}
+    late = (each for each in record.metadata.live_findings if each.code == "late-reply-after-pause")
+    responsive.update(*(each.nodes for each in late))  # such a reply is not in the journal
     timed_out = {call.request.dest for _, call in record.unanswered}
     return timed_out - responsive if record.gap[0] == math.inf else set()
 
@@ -138,7 +140,36 @@ def _contains(value: Any, fields: Mapping[str, Any]) -> bool:
 
 def _cause(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
     checks = _misaddressed_reply, _stuck_stdout, _unread_stdin, _unavailable_node, _stalled_handler
-    return next(filter(None, (check(record, timeout, request) for check in checks)), None)
+    cause = next(filter(None, (check(record, timeout, request) for check in checks)), None)
+    if cause and cause.code in ("stdin-unread", "stalled-handler"):
+        # Any later reply shows that a node reads again, but not that a stalled handler went on.
+        calls = (
+            record.calls.values() if cause.code == "stdin-unread" else [record.calls[request.id]]
+        )
+        if replied_at := _next_reply(record, request.dest, calls, timeout.time):
+            return _silence(record, timeout, request, replied_at)
+    return cause
+
+
+def _next_reply(record: Record, node: str, calls: Iterable[Call], start: int) -> int | None:
+    """Returns when one of the calls to a node was next answered, unless the node was stopped."""
+    times = [call.reply.sent_at for call in calls if call.reply and call.request.dest == node]
+    if (end := record.metadata.violation) and end.code == "late-reply" and node in end.nodes:
+        times.append(record.metadata.end)  # that reply is not in the journal
+    time = min((time for time in times if time >= start), default=None)
+    return None if time is None or _first_stop(record, node, start, time) else time
+
+
+def _silence(
+    record: Record, timeout: RequestTimeout, request: Envelope, replied_at: int
+) -> Finding | None:
+    """Reports that a node which did reply again had sent nothing while a request timed out."""
+    times = [each.sent_at for each in record.sent_by(request.dest, 0, replied_at)]
+    start = max((time for time in times if time < timeout.time), default=0)
+    end = min((time for time in times if time >= timeout.time), default=replied_at)
+    finding = about_messages("node-unavailable", request.dest, request, case="silent")
+    is_cause = start <= _arrival(request) + PIPE_LAG
+    return finding.with_details(start=start, duration=end - start) if is_cause else None
 
 
 def _critical_timeouts(record: Record) -> Iterator[tuple[RequestTimeout, Envelope]]:
@@ -199,7 +230,7 @@ def _stuck_stdout(record: Record, timeout: RequestTimeout, request: Envelope) ->
 
 
 def _unread_stdin(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
-    """Detects a node that has not read its stdin since the request arrived.
+    """Detects a node that did not read its stdin between the request's arrival and its timeout.
 
     If the node is waiting for a reply from a peer, the peer is checked in the same way. The
     finding's "chain" has one map per blocked node. Each map holds the time of the node's last read,
@@ -227,7 +258,9 @@ def _unread_stdin(record: Record, timeout: RequestTimeout, request: Envelope) ->
         return None
     links = list(chain.values())
     case = "starting" if request.type == "init" else "waiting" if "peer" in links[0] else None
-    return about_messages("stdin-unread", request.dest, request, case=case, chain=links)
+    return about_messages(
+        "stdin-unread", request.dest, request, case=case, chain=links, until=timeout.time
+    )
 
 
 def _unavailable_node(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
@@ -246,7 +279,7 @@ def _unavailable_node(record: Record, timeout: RequestTimeout, request: Envelope
 
 
 def _stalled_handler(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
-    """Detects a node that made an RPC, received the reply, and has sent nothing since.
+    """Detects a node that made an RPC, received the reply, and sent nothing until the timeout.
 
     The RPC must belong to this request: it forwards the request, or no other request was pending.
     """
@@ -271,7 +304,10 @@ def _stalled_handler(record: Record, timeout: RequestTimeout, request: Envelope)
         return None
     finding = about_messages("stalled-handler", node, request, call.request, call.reply)
     return finding.with_details(
-        type=request.type, peer=call.reply.src, received_at=call.reply.received_at[0]
+        type=request.type,
+        peer=call.reply.src,
+        received_at=call.reply.received_at[0],
+        until=timeout.time,
     )
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from workbench import clock
 from workbench.checkers import raft
-from workbench.checkers.overall import final_outage, run_verdict
+from workbench.checkers.overall import outages, run_verdict
 from workbench.clock import SECOND, Deadlock, Interrupted, now, now_ns, seeded_rng, until
 from workbench.model import schedule
 from workbench.model.finding import Finding
@@ -95,11 +95,11 @@ def check_run(record: Record) -> Verdict:
     except Interrupted as signal:
         metadata.interruption = reason("interrupted", case="analysis", by=str(signal))
         verdict = Verdict.of(None, {})
-    outages = [*final_outage(record)]
+    gaps = [*outages(record)]
     if options.strict and not metadata.violation:
         # An outage must not replace another reason why the run is not valid.
-        metadata.violation = next(iter(verdict.warnings + (outages if verdict.valid else [])), None)
-    verdict = replace(verdict, findings=[*verdict.findings, *outages])
+        metadata.violation = next(iter(verdict.warnings + (gaps if verdict.valid else [])), None)
+    verdict = replace(verdict, findings=[*verdict.findings, *gaps])
     verdict = run_verdict(record, verdict, workload_of(options).may_all_fail, stopped_early)
     record.results, metadata.checker_findings = verdict.results, verdict.findings
     return verdict

@@ -25,7 +25,7 @@ from typing import get_args
 
 from workbench.checkers.raft import progress
 from workbench.checkers.raft.elections import Elections, Knowledge, decreased_terms
-from workbench.checkers.raft.messages import AppendEntries, Message
+from workbench.checkers.raft.messages import AppendEntries, Message, VoteResult
 from workbench.checkers.raft.parser import EVERYTHING, parse
 from workbench.checkers.raft.reads import Reads
 from workbench.checkers.raft.replication import Commits, FollowerLogs, LeaderLogs
@@ -48,6 +48,9 @@ def check(record: Record, checks_reads: bool = True) -> Iterator[Finding]:
     messages, ambiguities = parse(record)
     if not messages:
         return
+    if not any(isinstance(message, AppendEntries | VoteResult) for message in messages):
+        yield from progress.failed_elections(record, messages)  # requests alone violate nothing
+        return
     skipped = {code for note in ambiguities for code in note.details["skipped"]}
     if not checks_reads:
         skipped.add("read-index")
@@ -68,13 +71,16 @@ def check(record: Record, checks_reads: bool = True) -> Iterator[Finding]:
     ]
     violations += [each for each in others if each.severity == "warning"]
     # `Reads` finds only some unsafe reads, so it cannot vouch for a history that has an anomaly.
-    if any(finding.events for finding in record.metadata.checker_findings):
+    if any(each.events and each.is_safety for each in record.metadata.checker_findings):
         checked = [code for code in checked if code != "read-index"]
     if violations:
         yield min(violations, key=lambda finding: finding.time or 0)
     elif checked:
-        until = messages[-1].time if len(messages) < record.journal.count else None
-        yield Finding("raft-checked", "note", details={"checked": checked, "until": until})
+        note = Finding("raft-checked", "note", details={"checked": checked})
+        if len(messages) < record.journal.count:
+            case = "too-large" if len(messages) in record.journal else "too-many"
+            note = note.with_details(case=case, until=messages[-1].time)
+        yield note
     yield from ambiguities
     yield from (each for each in others if each.severity != "warning")
 

@@ -104,7 +104,7 @@ def parse(record: Record) -> tuple[list[Message], list[Finding]]:
     """Returns a run's messages up to the first gap in the journal, and a note per ambiguity.
 
     A note's "skipped" detail lists the codes of the checks that the ambiguity disables. Returns two
-    empty lists unless the nodes sent RequestVote, and either AppendEntries or a vote with a term.
+    empty lists unless the nodes sent RequestVote, and either AppendEntries or a term.
     """
     if not any(RAFT_TEXT.search(envelope.body) for envelope in record.between_servers):
         return [], []
@@ -116,10 +116,10 @@ def parse(record: Record) -> tuple[list[Message], list[Finding]]:
         normalized.append(_normalize(envelope) if is_internal else Message(envelope))
     messages = _classify(normalized)
     # Other protocols vote too, such as two-phase commit, but not in terms.
-    types = {
-        type(each) for each in messages if type(each) is not VoteResult or each.fields.get("term")
-    }
-    if RequestVote not in types or types.isdisjoint([AppendEntries, VoteResult]):
+    types = {type(each) for each in messages}
+    votes = (each for each in messages if isinstance(each, RequestVote | VoteResult))
+    has_terms = any(each.fields.get("term") for each in votes)
+    if RequestVote not in types or not (has_terms or AppendEntries in types):
         return [], []
     notes = [*_missing_fields(messages), *_ambiguous_messages(messages, record)]
     messages = [*map(_complete, messages)]

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
-from workbench.checkers.overall import final_outage
+from workbench.checkers.overall import outages
 from workbench.checkers.raft.messages import (
     AppendEntries,
     AppendResult,
@@ -176,8 +176,9 @@ def _check_silence(append: Message, campaign: Message, times: list[int]) -> Iter
 
 
 def failed_elections(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
-    """Explains a cluster that does not serve, if its run ends with terms that have no leader."""
-    is_serving = any(map(is_served, record.history)) and not any(final_outage(record))
+    """Explains a cluster that does not serve at the end of its run, if it has no leader."""
+    has_stopped = any(outage.details["is_final"] for outage in outages(record))
+    is_serving = any(map(is_served, record.history)) and not has_stopped
     if is_serving or record.options.may_reject_everything or len(messages) < record.journal.count:
         return
     start = max((each.time for each in messages if _may_be_from_leader(each)), default=0)
@@ -185,7 +186,14 @@ def failed_elections(record: Record, messages: Sequence[Message]) -> Iterator[Fi
     campaigns = [each for each in messages if isinstance(each, RequestVote) and each.time > start]
     terms = {each.term for each in campaigns if any(each.time in period for period in periods)}
     votes = [each for each in messages if isinstance(each, VoteResult) and each.term in terms]
-    if len(terms) >= MIN_FAILED_TERMS and votes:
+    requested_at = max(each.time for each in messages if _may_request_votes(each))
+    # A node can send a request whatever the network does with it.
+    stops = (op for op in record.history if not op.f.endswith(("partition", "loss", "duplicate")))
+    quiet = fault_free_periods(stops, max(start, requested_at), messages[-1].time)
+    if any(len(period) > MAX_ELECTION_TIMEOUT for period in quiet):
+        details = {"case": "stopped", "requested_at": requested_at, "led_at": start or None}
+        yield Finding("elections-failed", "cause", details=details)
+    elif len(terms) >= MIN_FAILED_TERMS and votes:
         is_split = {(each.term, each.src) for each in votes} <= {
             (each.term, each.src) for each in campaigns
         }
@@ -203,6 +211,11 @@ def failed_elections(record: Record, messages: Sequence[Message]) -> Iterator[Fi
         )
 
 
+def _may_request_votes(message: Message) -> bool:
+    is_pre_vote = isinstance(message, Opaque) and not _may_be_from_leader(message)
+    return isinstance(message, RequestVote) or is_pre_vote
+
+
 def _may_be_from_leader(message: Message) -> bool:
     return isinstance(message, AppendEntries | Opaque) and "vote" not in message.fields["type"]
 
@@ -213,8 +226,8 @@ def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
     This is not a violation, because an implementation may choose a long election timeout.
     """
     voters = {message.src for message in messages if isinstance(message, RequestVote)}
-    # The send times of each voter's Raft messages.
-    times = {voter: [record.metadata.start] for voter in voters}
+    # The send times of each voter's Raft messages, and both ends of the run
+    times = {voter: [record.metadata.start, messages[-1].time] for voter in voters}
     for message in messages:
         if type(message) is not Message and message.src in voters:
             times[message.src].append(message.time)
@@ -231,5 +244,5 @@ def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
     arrivals = [time for sent in record.messages if sent.dest == voter for time in sent.received_at]
     count = sum(end - wait < time < end for time in arrivals)
     if count >= MIN_OCCURRENCES:
-        details = {"wait": wait, "received": count}
+        details = {"start": end - wait, "wait": wait, "received": count}
         yield Finding("no-election", "note", [voter], time=end, details=details)

@@ -28,8 +28,8 @@ UNKNOWN_ERROR_HINT = (
     + ".>"
 )
 STDIN_LINE = (
-    "{node} has not read stdin since {since:seconds}<, when it sent {peer} {request}>"
-    "<{answered}, to which {peer} has replied>"
+    "{node} did not read stdin from {since:seconds} until the timeout at {until:seconds}"
+    "<. It had just sent {peer} {request}><{answered}, and {peer} had replied>"
 )
 
 
@@ -85,9 +85,11 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "stopped-serving": Template(
         "The cluster stopped serving",
-        "the last operation served was {ops[0]}. After that, no fault that could stop it was "
-        "active for {fault_free:seconds}< (up to {longest:seconds} at a time)>, and none of the "
-        "{failures:,} operations begun in that time succeeded",
+        "nothing was served from {start:seconds} to <{end:seconds}><{is_final}the end of the run>. "
+        "For {fault_free:seconds} of that time< (up to {longest:seconds} at a stretch)>, no fault "
+        "that could stop it was active, and yet none of the {failures:,} operations begun then "
+        "succeeded",
+        cases={"first": Template("The cluster was slow to start serving")},
     ),
     "low-availability": Template(
         "Only {ok_fraction:.1%} of operations succeeded, which is below --availability",
@@ -106,7 +108,7 @@ TEMPLATES: dict[Code, Template] = {
         "{nodes:and} logged an error< at {location}>", "{error}", "See node-logs/{node}.log."
     ),
     "isolated-nodes": Template(
-        "The nodes never communicate", "they exchanged no messages and share no service"
+        "The nodes did not communicate", "they exchanged no messages and shared no service"
     ),
     "message-storm": Template(
         "Message storm",
@@ -178,7 +180,7 @@ TEMPLATES: dict[Code, Template] = {
         "Request to {node} timed out",
         cases={
             "no-newline": case(
-                "the node's last output on stdout does not end in a newline",
+                "at that time, the node's output on stdout did not end in a newline",
                 "End each message with a newline.",
                 "{output}",
             ),
@@ -186,7 +188,7 @@ TEMPLATES: dict[Code, Template] = {
                 "the node closed its stdout", "Keep stdout open for as long as the node runs."
             ),
             "silent": case(
-                "the node has printed nothing on stdout",
+                "the node printed nothing on stdout after init",
                 "Reply to init, and flush stdout after each message. Python: print(text, "
                 "flush=True); Go: writer.Flush(); Java: out.flush(); Ruby: $stdout.sync = true; "
                 "Perl: $| = 1; C: fflush(stdout).",
@@ -195,7 +197,7 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "stdin-unread": Template(
         "Request to {node} timed out",
-        "the node is not reading its input",
+        "the node was not reading its input",
         quote="{lines}",
         cases={
             "waiting": case("", "A node must keep reading stdin while it waits for a reply."),
@@ -209,7 +211,8 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "stalled-handler": Template(
         "Request to {node} timed out",
-        "the node sent nothing after it received a reply from {peer} at {received_at:seconds}",
+        "the node received a reply from {peer} at {received_at:seconds}, and sent nothing until "
+        "the timeout at {until:seconds}",
         "Reply to the {type}. If the handler is still waiting, make sure that the node keeps "
         "processing its input meanwhile.",
         "<Request: {messages[0]}\nReply from {peer}: {messages[2]}>",
@@ -220,6 +223,10 @@ TEMPLATES: dict[Code, Template] = {
         cases={
             "down": case("the node was down"),
             "undelivered": case("the request was still in flight"),
+            "silent": case(
+                "the node was silent for {duration:seconds} from {start:seconds}, and then carried "
+                "on"
+            ),
             "killed": case("the node was killed at {stopped_at:seconds}, before it replied"),
             "paused": case("the node was paused at {stopped_at:seconds}, before it replied"),
         },

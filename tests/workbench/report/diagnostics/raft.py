@@ -7,6 +7,7 @@ messages, it names all of them or none.
 from __future__ import annotations
 
 from workbench.model.finding import Code
+from workbench.model.journal import BODY_MEMORY_BUDGET, MAX_BODY_CHARS, MAX_MESSAGES_KEPT
 from workbench.report.diagnostics.template import Template, case
 
 PERSIST_HINT = "The term, the vote and the log must survive a restart (Figure 2)."
@@ -167,6 +168,13 @@ TEMPLATES: dict[Code, Template] = {
                 "Choose a new random election timeout for each election, from a range that is much "
                 "wider than the latency.",
             ),
+            "stopped": Template(
+                "Elections have stopped (Raft §5.2)",
+                "the nodes last requested votes at {requested_at:seconds}, and never again"
+                "<, although no leader sent anything after {led_at:seconds}>",
+                "A follower or a candidate starts a new election each time its election timeout "
+                "passes without a leader (Figure 2).",
+            ),
             "denied": case(
                 FAILED_TERMS + "no vote was granted",
                 "On seeing a higher term, a node must forget its vote. It then grants the first "
@@ -199,15 +207,28 @@ TEMPLATES: dict[Code, Template] = {
     ),
     "no-election": Template(
         "Long wait for an election",
-        "for {wait:seconds}, {node} neither replied to a leader nor requested votes, although it "
-        "received {received:,} messages",
+        "for {wait:seconds} from {start:seconds}, {node} neither replied to a leader nor requested "
+        "votes, although it received {received:,} messages",
         "A follower starts an election if, for one election timeout, it neither hears from the "
         "current leader nor grants a vote (Figure 2).",
     ),
     # Coverage
     "raft-checked": Template(
-        "Raft invariants checked< up to {until:seconds}>",
+        "Raft invariants checked< only up to {until:seconds}>",
         "{invariants}",
+        cases={
+            "too-large": case(
+                "",
+                f"Later messages were truncated: a test keeps {BODY_MEMORY_BUDGET // 10**6} MB of "
+                f"them, and a saved run only {MAX_BODY_CHARS:,} characters of each. To check a "
+                "whole test, lower --time-limit or --rate, or send fewer entries in each message.",
+            ),
+            "too-many": case(
+                "",
+                f"A test with over {MAX_MESSAGES_KEPT:,} messages keeps only its first and last "
+                "ones. To check a whole test, lower --time-limit or --rate.",
+            ),
+        },
         extra=lambda fields: _invariants(fields.details["checked"]),
     ),
     "raft-unchecked": Template(
