@@ -20,7 +20,7 @@ dissertation. Part 2 has three things from the thesis: Pre-Vote, a leader that s
 cut off, and reads that skip the log. Its own additions are a measured election timeout, and a few
 lines for nodes that lose their disk.
 
-The store's exact guarantees and limits are in the docstring of `main`, which --help prints.
+README.md has the store's guarantees and their limits.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ import gc
 import json
 import math
 import os
-from argparse import ArgumentParser, RawDescriptionHelpFormatter
+from argparse import ArgumentParser
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -38,7 +38,6 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
 from hashlib import blake2b
-from inspect import getdoc
 from itertools import chain, count
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, Protocol, TypeVar
@@ -2164,45 +2163,19 @@ def configure_gc() -> None:
 
 
 def main() -> None:
-    """Runs one node of the store.
-
-    Operations are linearizable, and transactions strictly serializable. In addition:
-    1. No request can take the cluster down. A request or a stored value may have 100 kB of ASCII
-       JSON and 100 levels, a key 64 bits if it is an integer, and a transaction 1,000 operations.
-       It may return 500 kB, counting each list that it appends to. Beyond that, the reply is a
-       definite error.
-    2. Retries and pipelining are safe. A request that writes, sent again unchanged and to any node,
-       takes effect once and gets the original reply, as long as that is among the last 8 MB of
-       replies to all clients (26,000 writes). A retried read reads again. Error 11 (temporarily
-       unavailable) means that this attempt had no effect; another attempt may have had one.
-    3. Values compare as JSON: true is not 1, but 1 equals 1.0.
-    4. Safety does not depend on clocks. A node that is cut off from the majority serves no read.
-    5. Damage is detected. A damaged file is never served or replicated.
-    6. A node that lost its state repairs itself from its peers. All must be reachable for that, and
-       fewer than a majority may have lost their state. A single node with a damaged file exits.
-    7. Snapshots do not stall the node, and keep memory and disk within a few times the sum of 20 MB
-       and the largest size that the data has had.
-
-    Limits:
-    - The set of nodes is fixed, and all data must fit in memory.
-    - A flood of expensive requests delays other clients, and can make their writes fail with an
-      indefinite error.
-    - A line is parsed before its size is checked, so it must fit in memory. If Python cannot parse
-      it, it gets no reply.
-    - A round trip must take less than 10 s.
-    - A client's name and msg_id identify a request, also across restarts, so a second run of
-      Maelstrom needs an empty --data-dir.
-    - The first start needs every node.
-    - A node counts as having lost its state until it has joined the cluster, or has caught up.
-    - If all nodes lose their state before any has heard from a peer, the cluster starts empty.
-    - Checksums detect accidents, not forgery. An older copy of a file, or another cluster's, looks
-      intact. One such file can win an election, and overwrite acknowledged writes.
-    - Damage to a node's very last record, together with a power loss, looks like a torn write.
-    """
-    parser = ArgumentParser(description=getdoc(main), formatter_class=RawDescriptionHelpFormatter)
+    parser = ArgumentParser(description="Runs one node of the key-value store. See README.md.")
     add = parser.add_argument
-    add("--unreplicated", action="store_true", help="run the tutorial's first chapter: no Raft")
-    add("--data-dir", help="folder for the node's files; default: $MAELSTROM_DATA_DIR, if set")
+    add(
+        "--unreplicated",
+        action="store_true",
+        help="run the tutorial's first chapter: no Raft, no files",
+    )
+    add(
+        "--data-dir",
+        metavar="DIR",
+        help="keep the node's state in DIR, across restarts; all nodes may share it. The default "
+        "is $MAELSTROM_DATA_DIR. Without either, the state is in memory only",
+    )
     add("--in-memory", action="store_true", help="write no files, even if a folder is given")
     parser.set_defaults(data_dir=os.environ.get("MAELSTROM_DATA_DIR") or None)
     args = parser.parse_args()

@@ -31,6 +31,7 @@ from workbench.cli.flags import EXTENSION_FLAGS
 FRONT_PAGE = (ROOT / "README.md").read_text()
 MANUAL = (ROOT / "tests" / "workbench" / "README.md").read_text()
 NODES = (ROOT / "tests" / "nodes" / "README.md").read_text()
+GUIDE = (ROOT / "tests" / "TUTORIAL.md").read_text()
 COMMAND = r"^    \./maelstrom (test|check) (.*)$"
 FILE = r"[Ss]ave (?:this|it) as `([^`]+)`.*\n\n```\w+\n([^`]*)```"
 API_EXAMPLE = r"^\| [^|]* \| `((?:node|raise|body|print)\b[^`]*)` \|"
@@ -58,13 +59,18 @@ def run(folder: Path, command: str) -> tuple[int, str]:
     return done.returncode, done.stdout
 
 
-def test_the_commands_in_the_readmes_work(tmp_path: Path) -> None:
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    """A copy of the project."""
     folder = tmp_path / "clone"
     shutil.copytree(ROOT / "tests", folder / "tests", ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("maelstrom", "node.py", "raft.py"):
         shutil.copy(ROOT / name, folder)
-    solution = "#!/usr/bin/env python3\nfrom raft import Server\nServer().node.main()\n"
-    for name, text in [("kv.py", solution), *re.findall(FILE, MANUAL)]:
+    return folder
+
+
+def test_the_commands_in_the_readmes_work(folder: Path) -> None:
+    for name, text in re.findall(FILE, MANUAL):
         runnable(folder / name, text)
     pages = re.sub(r" \\\n +", " ", FRONT_PAGE + MANUAL + NODES)
     commands = [" ".join(match) for match in re.findall(COMMAND, pages, re.MULTILINE)]
@@ -77,6 +83,29 @@ def test_the_commands_in_the_readmes_work(tmp_path: Path) -> None:
         ):
             assert status == any(flag in command for flag in BUG_FLAGS), f"{command}\n{out[-3000:]}"
     assert run(folder, "check store/latest")[0] != 255
+
+
+def test_the_commands_in_the_learners_guide_work(folder: Path) -> None:
+    """tutorial.py stands for what the learner writes after chapter 1."""
+    first_chapter, later = GUIDE.split("## From Ruby to Python")
+    ((name, text),) = re.findall(FILE, first_chapter)
+    tutorial = (ROOT / "tests" / "nodes" / "tutorial.py").read_text()
+    statuses = []
+    for program, part in (text, first_chapter), (tutorial, later):
+        runnable(folder / name, program)
+        commands = re.findall(COMMAND, part, re.MULTILINE)
+        statuses += [run(folder, " ".join(command))[0] for command in commands]
+    assert statuses == [0, 1, 2, 0, 0, 0, 0, 0]
+
+
+def test_the_links_between_the_pages_work() -> None:
+    for page in [ROOT / "README.md", *(ROOT / "tests").rglob("*.md")]:
+        for name, anchor in re.findall(r"\]\((?!http)([^#)]*)#?([^)]*)\)", page.read_text()):
+            target = page.parent / name if name else page
+            assert target.exists(), f"{page}: {name}"
+            if anchor and target.suffix == ".md":
+                titles = re.findall(r"^#+ (.*)", target.read_text().lower(), re.MULTILINE)
+                assert anchor in [re.sub(r"[^\w -]", "", it).replace(" ", "-") for it in titles]
 
 
 def test_the_front_page_quotes_map_apply() -> None:
@@ -119,7 +148,7 @@ def test_the_examples_in_the_api_reference_work(tmp_path: Path) -> None:
 
     n2 only counts the broadcasts that reach it.
     """
-    lines = re.findall(API_EXAMPLE, NODES.partition("## The Raft")[0], re.MULTILINE)
+    lines = re.findall(API_EXAMPLE, NODES, re.MULTILINE)
     assert len(lines) == 8
     body = "".join(f"    {line}\n" for line in sorted(lines, key=lambda line: "raise" in line))
     (tmp_path / "all.py").write_text(f"""

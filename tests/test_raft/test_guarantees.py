@@ -1,7 +1,8 @@
-"""Tests for the seven guarantees in raft.main's docstring. Each name starts with its own."""
+"""Tests for the guarantees in the README. test_liveness.py and test_power_loss.py have more."""
 
 from __future__ import annotations
 
+import re
 import shutil
 import tracemalloc
 from collections.abc import Iterator
@@ -12,8 +13,9 @@ from typing import Any
 import pytest
 
 import raft
-from node import Body, Message
+from node import Body, Message, encode
 from raft import Map
+from support import ROOT
 from tools.cluster import READ, WRITE_OK, RaftCluster, close_files, write
 from workbench.run.virtual_node import Exited
 
@@ -32,7 +34,25 @@ def contents(cluster: RaftCluster) -> list[dict[Any, Any]]:
     return [dict(server.state_machine.map) for server in cluster.servers.values()]
 
 
-# 1. No request can take the cluster down
+def test_each_number_in_the_readmes_table_is_that_of_its_constant() -> None:
+    readme = (ROOT / "README.md").read_text("utf-8")
+    table = readme[readme.index("| Guarantee |") :].partition("\n\n")[0]
+    writes = raft.SESSION_WINDOW // (raft.REPLY_OVERHEAD + len(encode(WRITE_OK)))
+    assert raft.MAX_VALUE_SIZE == raft.MAX_REQUEST_SIZE
+    for phrase in (
+        f"under {raft.MAX_TIMEOUT:g} s",
+        f"{raft.MAX_REQUEST_SIZE / 1e3:g} kB of ASCII JSON and {raft.MAX_NESTING} levels",
+        f"{raft.MAX_TXN_LENGTH:,} operations and {raft.MAX_REPLY_SIZE / 1e3:g} kB",
+        f"last {raft.SESSION_WINDOW / 1e6:g} MB of replies ({writes // 1000},000 writes)",
+        f"over {(raft.MAX_INTEGER_KEY - 1).bit_length()} bits",
+        f"sum of {raft.SNAPSHOT_THRESHOLD / 1e6:g} MB",
+    ):
+        assert f" {phrase}" in table
+        table = table.replace(phrase, "")
+    assert not re.findall(r"\d+", re.sub("`.*?`", "", table)), "a number has no constant"
+
+
+# No request can take the cluster down
 
 LARGE = "x" * 90_000
 OVER_LIMIT = {
@@ -123,7 +143,7 @@ def test_no_request_can_take_the_cluster_down_by_making_its_restart_slow(
     assert log.last_index - log.snapshot.last.log_index < 25
 
 
-# 2. Retries and pipelining are safe
+# Retries and pipelining are safe
 
 CAS = {"type": "cas", "key": 1, "from": 0, "to": 1, "msg_id": 1000}
 
@@ -207,7 +227,7 @@ def test_retries_and_pipelining_are_safe_in_a_reused_data_dir(tmp_path: Path) ->
     assert cluster.ask("n0", READ)["value"] == "new" and not cluster.inbox
 
 
-# 3. Values compare as JSON
+# Values compare as JSON
 
 
 @pytest.mark.parametrize(
@@ -243,7 +263,7 @@ def test_values_compare_as_json_as_keys_and_in_snapshots(monkeypatch: pytest.Mon
         assert values == ["1.0", "true", "zero", "false"]
 
 
-# 4. Safety does not depend on clocks
+# Safety does not depend on clocks
 
 
 def test_safety_does_not_depend_on_clocks() -> None:
@@ -259,7 +279,7 @@ def test_safety_does_not_depend_on_clocks() -> None:
     assert cluster.answer(cluster.request("n0", READ)) is None
 
 
-# 5. Damage is detected
+# Damage is detected
 
 WRITES = {key: 10**6 + key for key in range(5)}
 
@@ -322,7 +342,7 @@ def test_damage_is_detected_in_a_file_from_another_node(tmp_path: Path) -> None:
     assert "it is a copy of the file of n2" in cluster.log_of("n1") and "n1" not in cluster.rafts
 
 
-# 6. A node that lost its state repairs itself; test_recovery.py tests each step
+# A node that lost its state repairs itself; test_recovery.py tests each step
 
 
 @pytest.mark.parametrize("victim", ["n0", "n1"], ids=["leader", "follower"])
@@ -375,7 +395,7 @@ def test_a_node_that_lost_its_state_repairs_itself_only_from_enough_peers(
         cluster.start(*cluster.ids)  # the nodes must still refuse to serve after a restart
 
 
-# 7. Snapshots do not stall the node
+# Snapshots do not stall the node
 
 
 @pytest.mark.parametrize("fault", ["none", "loss", "follower restarts", "leader restarts"])

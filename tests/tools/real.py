@@ -15,6 +15,7 @@ import sys
 
 from support import ROOT
 
+UNREPLICATED = " -- --unreplicated"
 TRANSACTIONS = [
     f"test -w {workload} --bin raft.py --node-count 3 --concurrency 2n --time-limit 10 --rate 30 "
     "--nemesis partition --nemesis-interval 2"
@@ -29,7 +30,9 @@ MAX_SECONDS = 600  # for one test
 def commands() -> list[str]:
     """Returns the arguments of each test."""
     readme = re.sub(r" \\\n +", " ", (ROOT / "README.md").read_text("utf-8"))
-    return [*re.findall(r"\./maelstrom (test -w lin-kv [^`\n]*)", readme), *TRANSACTIONS]
+    found = re.findall(r"\./maelstrom (test -w lin-kv [^`\n]*)", readme)
+    with_raft = [each.removesuffix(UNREPLICATED) for each in found if UNREPLICATED in each]
+    return [*found, *with_raft, *TRANSACTIONS]
 
 
 def main() -> int:
@@ -41,7 +44,7 @@ def main() -> int:
         )
     failures = 0
     for command in commands():
-        status, text = INVALID if "--unreplicated" in command else VALID
+        status, text = INVALID if UNREPLICATED in command else VALID
         done = subprocess.run(
             [sys.executable, "maelstrom", *shlex.split(command)],
             env={**os.environ, "MAELSTROM": real},  # leaves the launcher no other choice

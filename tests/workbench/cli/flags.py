@@ -420,7 +420,7 @@ FLAGS = {  # grouped by their section in --help
         ),
         Flag(
             "--constants",
-            "override constants in the program, such as CHUNK_BYTES=2000; requires --simulate",
+            "override constants in the program, such as CHUNK_SIZE=2000; requires --simulate",
             is_extension=True,
             type=_constants,
             metavar="NAME=NUMBER,...",

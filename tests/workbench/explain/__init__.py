@@ -4,8 +4,8 @@
     timeouts    why a request got no reply
     outcomes    the reasons for the verdict, failed operations, and performance
 
-An explainer is a function from a record to findings. Explainers never guess: a finding states only
-what the record proves, however the nodes are implemented.
+An explainer is a function from a record to findings. A finding states only what the record
+shows, however the nodes are implemented. Only `checkers.raft` interprets the names of their fields.
 """
 
 from __future__ import annotations

@@ -181,7 +181,7 @@ TEMPLATES: dict[Code, Template] = {
                 "request whose log is at least as up to date as its own.",
             ),
             "granted": Template(
-                "No leader emerged (Raft §5.2)",
+                "No node acted as leader (Raft §5.2)",
                 FAILED_TERMS + "no node sent append_entries (votes granted: {granted:,})",
                 "A candidate wins with the votes of a majority, including its own, if they arrive "
                 "before its next election. It must then send heartbeats at once.",
