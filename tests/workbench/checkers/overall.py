@@ -116,7 +116,7 @@ def outages(record: Record) -> Iterator[Finding]:
             continue
         # One that was still pending does not show that the cluster would not have served another.
         ended = [each for each in failed if each.end < op.start]
-        yield from _outage(record, last, ended, end=op.completion.time)
+        yield from _outage(record, last, ended, end=op.start)
         last, failed = op.completion if not last or op.end > last.time else last, []
     if last:
         yield from _outage(record, last, failed, end=None)

@@ -115,7 +115,8 @@ class Engine:
         if self._best and not (self._shrinker or self.is_minimal() or self._is_rerunning()):
             self._shrinker = Shrinker(self._best, self._rng)  # a smaller candidate was rejected
         shrinker = self._shrinker
-        if shrinker and self._is_due_for_reruns(shrinker.example):
+        # Reruns are slow, so they overlap with shrinking, but they start at a limited rate.
+        if shrinker and time.monotonic() >= self._next_confirmation_at:
             self._queue_reruns(shrinker.example)
         if self._rerun_queue:
             candidate = self._rerun_queue.popleft()
@@ -130,16 +131,7 @@ class Engine:
     def _on_fully_shrunk(self, example: Counterexample) -> None:
         self._shrinker = None
         self._minimal_op_count = len(example.ops)
-        if self._is_on_target(example):
-            self._queue_reruns(example)
-
-    def _is_due_for_reruns(self, example: Counterexample) -> bool:
-        """Whether to rerun `example` now instead of waiting until it is fully shrunk.
-
-        Reruns are slow, so they overlap with shrinking, but they start at a limited rate.
-        """
-        is_due = time.monotonic() >= self._next_confirmation_at
-        return is_due and (self._is_unconfirmed(example) or self._is_on_target(example))
+        self._queue_reruns(example)
 
     def _queue_reruns(self, example: Counterexample) -> None:
         if example is not self._last_candidate:

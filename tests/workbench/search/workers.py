@@ -12,6 +12,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import count
 from multiprocessing import active_children, get_context
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
@@ -39,7 +40,7 @@ class Workers(Generic[Job, Result]):
     """
 
     def __init__(self, folder: Path, run: Callable[[Job, Path], Result]) -> None:
-        self._folder, self._run, self._submitted = folder, run, 0
+        self._folder, self._run, self._numbers = folder, run, count(1)
         # The workers keep their nodes' guard alive, so they need a guard of their own.
         self._worker_guard, self._node_guard = Guard(), Guard(folder)
         self._idle: list[Connection] = []
@@ -53,10 +54,9 @@ class Workers(Generic[Job, Result]):
             theirs.close()
             self._idle.append(ours)
         pipe = self._idle.pop()
-        self._submitted += 1
         self.running[pipe] = tag
         with suppress(OSError):  # `finished` notices a worker that has died
-            pipe.send((job, self._folder / str(self._submitted)))
+            pipe.send((job, self._folder / str(next(self._numbers))))
 
     def finished(self, timeout: float | None) -> Iterator[tuple[Result | None, Any]]:
         """Waits up to `timeout` seconds, and yields the result and the tag of each finished job.

@@ -186,7 +186,12 @@ def failed_elections(record: Record, messages: Sequence[Message]) -> Iterator[Fi
     campaigns = [each for each in messages if isinstance(each, RequestVote) and each.time > start]
     terms = {each.term for each in campaigns if any(each.time in period for period in periods)}
     votes = [each for each in messages if isinstance(each, VoteResult) and each.term in terms]
-    requested_at = max(each.time for each in messages if _may_request_votes(each))
+    # An opaque message that is not a leader's is a pre-vote.
+    requested_at = max(
+        each.time
+        for each in messages
+        if isinstance(each, RequestVote | Opaque) and not _may_be_from_leader(each)
+    )
     # A node can send a request whatever the network does with it.
     stops = (op for op in record.history if not op.f.endswith(("partition", "loss", "duplicate")))
     quiet = fault_free_periods(stops, max(start, requested_at), messages[-1].time)
@@ -209,11 +214,6 @@ def failed_elections(record: Record, messages: Sequence[Message]) -> Iterator[Fi
                 "granted": granted,
             },
         )
-
-
-def _may_request_votes(message: Message) -> bool:
-    is_pre_vote = isinstance(message, Opaque) and not _may_be_from_leader(message)
-    return isinstance(message, RequestVote) or is_pre_vote
 
 
 def _may_be_from_leader(message: Message) -> bool:
