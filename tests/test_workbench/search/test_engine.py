@@ -329,7 +329,12 @@ def test_only_checked_trials_are_counted(search: Search) -> None:
 
 def test_a_discarded_rerun_is_repeated(search: Search) -> None:
     failure = fake_counterexample(4)
-    run = scripted(failure, "discarded", *[failure] * RERUNS)
+    reruns = scripted("discarded", *[failure] * RERUNS)
+    others = scripted(failure)
+
+    def run(trial: Options, _: Path) -> Outcome:
+        return reruns() if trial == failure.options else others()
+
     example = search(Engine(BROADCAST, 0, None), 5, run)
     assert example and example.reproductions == RERUNS
 

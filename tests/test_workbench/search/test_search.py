@@ -234,7 +234,7 @@ def test_an_explicit_search_runs_even_if_no_operation_succeeded(
 def test_the_search_stops_quietly_if_the_program_is_deleted(tmp_path: Path, start: Start) -> None:
     """This happens when the user rebuilds the program during a test."""
     node = id_node(tmp_path, at_startup="os.remove(__file__)")
-    process = start(node, "-w unique-ids --node-count 1 --time-limit 0.1 --search 0.1")
+    process = start(node, "-w unique-ids --node-count 1 --time-limit 1 --rate 100 --search 0.1")
     output = process.communicate()[0]
     assert SEARCHING in output and "Traceback" not in output
 

@@ -62,7 +62,7 @@ class Engine:
         self.checked_count = 0  # the trials that have finished, and were not discarded
         self._shrinker: Shrinker | None = None
         self._last_candidate: Counterexample | None = None
-        self._next_confirmation_at = 0.0
+        self._next_confirmation_at = time.monotonic() + CONFIRM_INTERVAL_SECONDS
         self._rerun_queue = deque[Candidate]()
         # For each running trial, the candidate that it reruns or the shrinker that produced it.
         self._origins: Collection[object] = ()
@@ -168,12 +168,12 @@ class Engine:
                 self._rerun_queue.append(origin)
             return
         self.checked_count += 1
-        if isinstance(outcome, Counterexample):
-            self._on_counterexample(outcome)
-        if isinstance(origin, Candidate):
+        if isinstance(origin, Candidate):  # shrinking goes on with the shortcut, which is faster
             origin.reruns.append(outcome)
             if len(origin.reruns) == RERUNS:
                 self._on_reruns_done(origin)
+        elif isinstance(outcome, Counterexample):
+            self._on_counterexample(outcome)
 
     def _on_counterexample(self, example: Counterexample) -> None:
         self._target = self._target or example.failure
