@@ -1576,9 +1576,9 @@ class RecordFile:
 
     def sync(self) -> None:
         sync(self.file.fileno())
+        self.write(self.length_line(self.length), 0)
         if os.fstat(self.file.fileno()).st_nlink == 0:
             raise OSError("it was removed while the node was running")
-        self.write(self.length_line(self.length), 0)
 
     def write(self, data: bytes, offset: int) -> None:
         while data:  # on a full disk, a write may be partial
