@@ -126,6 +126,20 @@ def test_an_assign_does_not_end_an_outage() -> None:
     assert [*outages(run)]
 
 
+def test_clients_that_crash_are_no_outage() -> None:
+    """Kafka's crash fails without a request."""
+    run = outage(10, [])
+    run.history[2:] = [replace(op, f="crash") for op in run.history[2:]]
+    assert not [*outages(run)]
+
+
+def test_an_outage_of_dropped_requests_is_reported(tmp_path: Path) -> None:
+    """The last of them are still pending when the cluster serves again."""
+    program = UNAVAILABLE_FOR_A_WHILE.format(5, 19).replace("raise", "return")
+    run = simulate(tmp_path, program, "-w unique-ids --concurrency 20 --time-limit 30")
+    find(findings(run), "stopped-serving")
+
+
 def test_an_outage_does_not_hide_an_anomaly(tmp_path: Path) -> None:
     run = simulate(tmp_path, STOPS_AFTER_ONE_ID.format(2), "-w unique-ids --time-limit 12 --strict")
     assert {"duplicate-id", "stopped-serving"} <= {*codes(findings(run))}

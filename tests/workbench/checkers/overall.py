@@ -109,14 +109,12 @@ def outages(record: Record) -> Iterator[Finding]:
         return
     last: Op | None = None  # the latest completion of a served operation
     failed: list[Operation] = []
-    # Kafka's assign succeeds without contacting a node.
-    for op in (each for each in operations(record.history) if each.f != "assign"):
+    # Kafka's assign succeeds without contacting a node, and its crash fails without doing so.
+    for op in (each for each in operations(record.history) if each.f not in ("assign", "crash")):
         if not is_served(op.completion):
             failed.append(op)
             continue
-        # One that was still pending does not show that the cluster would not have served another.
-        ended = [each for each in failed if each.end < op.start]
-        yield from _outage(record, last, ended, end=op.start)
+        yield from _outage(record, last, failed, end=op.start)
         last, failed = op.completion if not last or op.end > last.time else last, []
     if last:
         yield from _outage(record, last, failed, end=None)
@@ -135,7 +133,8 @@ def _outage(
     since, starts = last.time if last else record.metadata.start, [op.start for op in failed]
     harmless = ("duplicate", "loss", "partition") if record.options.node_count == 1 else "duplicate"
     events = (op for op in record.history if not op.f.endswith(harmless))
-    periods = fault_free_periods(events, since, max(starts))
+    # If the cluster serves again, it may only have been idle until the first failure.
+    periods = fault_free_periods(events, since if end is None else starts[0], starts[-1])
     allowance = RECOVERY_DELAYS * record.options.latency * MILLISECOND
     lengths = [max(0, len(period) - allowance) for period in periods]
     failures = sum(start in period for start in starts for period in periods)

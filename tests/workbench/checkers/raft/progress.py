@@ -195,7 +195,7 @@ def failed_elections(record: Record, messages: Sequence[Message]) -> Iterator[Fi
     # A node can send a request whatever the network does with it.
     stops = (op for op in record.history if not op.f.endswith(("partition", "loss", "duplicate")))
     quiet = fault_free_periods(stops, max(start, requested_at), messages[-1].time)
-    if any(len(period) > MAX_ELECTION_TIMEOUT for period in quiet):
+    if any(len(period) > 2 * MAX_ELECTION_TIMEOUT for period in quiet):
         details = {"case": "stopped", "requested_at": requested_at, "led_at": start or None}
         yield Finding("elections-failed", "cause", details=details)
     elif len(terms) >= MIN_FAILED_TERMS and votes:

@@ -86,9 +86,9 @@ TEMPLATES: dict[Code, Template] = {
     "stopped-serving": Template(
         "The cluster stopped serving",
         "nothing was served from {start:seconds} to <{end:seconds}><{is_final}the end of the run>. "
-        "For {fault_free:seconds} of that time< (up to {longest:seconds} at a stretch)>, no fault "
-        "that could stop it was active, and yet none of the {failures:,} operations begun then "
-        "succeeded",
+        "For at least {fault_free:seconds} of that time< ({longest:seconds} at a stretch)>, no "
+        "fault that could stop it was active, and yet none of the {failures:,} operations begun "
+        "then succeeded",
         cases={"first": Template("The cluster was slow to start serving")},
     ),
     "low-availability": Template(

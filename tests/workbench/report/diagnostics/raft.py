@@ -170,7 +170,8 @@ TEMPLATES: dict[Code, Template] = {
             ),
             "stopped": Template(
                 "Elections have stopped (Raft §5.2)",
-                "the nodes last requested votes at {requested_at:seconds}, and never again"
+                "the nodes last requested votes at {requested_at:seconds}, and never again in this "
+                "run"
                 "<, although no leader sent anything after {led_at:seconds}>",
                 "A follower or a candidate starts a new election each time its election timeout "
                 "passes without a leader (Figure 2).",
