@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from support import ROOT
+from support.simulated import simulate
 from workbench.cli import flags
 from workbench.clock import MILLISECOND
 from workbench.model.edn import Keyword
@@ -18,7 +19,9 @@ from workbench.model.history import Op
 from workbench.model.journal import Envelope, Journal
 from workbench.model.options import Options
 from workbench.model.record import Metadata, Record
+from workbench.report import witness
 from workbench.report.trace import Line, build_trace, format_message, format_trace
+from workbench.run.runner import check_run
 
 # Sender, receiver, times of sending and arrival in ms (0 if it never arrives), body, and the fault
 # that dropped the message.
@@ -60,9 +63,15 @@ def failure_trace(
     reason = replace(anomaly, events=[0, len(events) - 1])
     clients = [f"c{op.process}" if isinstance(op.process, int) else "" for op in history]
     others = {name for message in sent for name in message[:2] if name[0] == "c"}
-    metadata = Metadata(checker_findings=[reason], clients=[*clients, *others])
-    sent = sorted(sent, key=lambda message: message[2])
-    run = Record(options(command), folder, history, Journal(envelopes(*sent)), metadata)
+    journal = Journal(envelopes(*sorted(sent, key=lambda message: message[2])))
+    # The latest request before an invocation, or up to a completion
+    ends = [op.time + (op.type != "invoke") for op in history]
+    requests = [
+        max((id for id, it in journal.items() if it.src == client and it.sent_at < end), default=-1)
+        for client, end in zip(clients, ends, strict=True)
+    ]
+    metadata = Metadata(checker_findings=[reason], clients=[*clients, *others], requests=requests)
+    run = Record(options(command), folder, history, journal, metadata)
     return format_trace(build_trace(run))
 
 
@@ -269,3 +278,14 @@ def test_lines_with_the_lowest_weight_are_omitted() -> None:
         "        ... 9 omitted: beat",
     ]
     assert len(format_trace(lines[:30])) == 30
+
+
+def test_only_the_messages_of_the_cited_operations_are_marked(tmp_path: Path) -> None:
+    """Each client's previous reply and next request have the same time as the cited operation."""
+    ops = "[0 0 :read [1 nil]] [0 0 :write [0 3]] [0 0 :read [1 nil]] [1 1 :read [1 nil]] "
+    ops += "[1 1 :read [0 nil]]"
+    args = f"-w lin-kv --node-count 2 --time-limit 2 --operations '{ops}' -- --unreplicated"
+    run = simulate(tmp_path, ROOT / "raft.py", args)
+    check_run(run)
+    marked = [run.journal[id].type for id in sorted(witness.message_ids(run))]
+    assert marked == ["write", "write_ok", "read", "error"]

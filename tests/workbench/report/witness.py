@@ -54,11 +54,16 @@ def message_ids(record: Record) -> set[int]:
     ids = set(reason.messages if reason else ())
     for operation in operations(record):
         client = record.client_of(operation.completion)
+        # The client's previous and next operations may have the same times as this one.
+        previous = record.metadata.requests[operation.invocation.index]
+        last = record.metadata.requests[operation.completion.index]
         ids.update(
             message.id
             for message in record.messages
             if client in (message.src, message.dest)
             and operation.start <= message.sent_at <= operation.end
+            for request in [record.request_by_reply.get(message.id, message)]
+            if request.src != client or previous < request.id <= last
         )
     return ids
 
