@@ -1,4 +1,4 @@
-# Only the tests and `check` need packages, which they install into .venv on first use.
+# Only the tests, `check` and a soak on Dask need packages. They install them into .venv.
 #
 #   ARGS='...'          extra arguments for the command: make test ARGS='-k snapshot -x'
 #   PYTHON=python3.12   the interpreter (3.10 or newer); `make clean` removes another one's .venv
@@ -44,7 +44,7 @@ check: .venv/pytest .venv/linters  ## check formatting, lints and types
 expected: .venv/pytest  ## update the expected output of the seeded runs and the diagnostics
 	UPDATE_EXPECTED=1 .venv/bin/python -m pytest $(PARALLEL) $(TOOL_TESTS) -k test_expected_output
 
-why:  ## generate pages that show what breaks without each of Raft's safety rules
+why:  ## generate pages that show what breaks without a safety rule of Raft
 	PYTHONPATH=.:tests:tests/nodes $(PYTHON) -m tools.why.pages
 
 model:  ## check a model of raft.py exhaustively (requires Spin): make model ARGS='--nodes 3'

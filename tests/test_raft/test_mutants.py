@@ -7,6 +7,7 @@ from types import ModuleType
 
 import pytest
 
+from support import ROOT
 from tools.why import pages
 from tools.why.narration import Invariant
 from tools.why.rules import RULES, SafetyRule
@@ -39,6 +40,7 @@ def test_each_rule_has_a_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(pages, "FOLDER", tmp_path)
     pages.main()
     assert len([*tmp_path.iterdir()]) == len(RULES) + 1  # one page per rule, plus the index
+    assert f"each of {len(RULES)} safety rules" in (ROOT / "README.md").read_text("utf-8")
     text = (tmp_path / "vote-persisted.html").read_text("utf-8")
     assert "n2 refused to vote for n3: it already voted for n1" in text
     assert "The client found no x, but x=1 had been acknowledged" in text

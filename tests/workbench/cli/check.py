@@ -256,7 +256,8 @@ def _parser() -> Parser:
         choices=WORKLOADS,
         default="",
         metavar="WORKLOAD",
-        help="the workload to check against; required if the operations match several",
+        help="the workload to check a file against; required if its operations match several, "
+        "none of them lin-kv",
     )
     add("--json", action="store_true", help="print one line of JSON per history")
     add(

@@ -308,7 +308,7 @@ FLAGS = {  # grouped by their section in --help
     "simulation": [
         Flag(
             "--simulate",
-            "run the nodes in-process and in virtual time, so that the same --seed always gives "
+            "run the nodes in-process and in virtual time, so that the same --seed gives "
             "the same run; requires a Python program built on node.py",
             is_extension=True,
             action="store_true",
@@ -349,8 +349,9 @@ FLAGS = {  # grouped by their section in --help
     "finding and debugging failures": [
         Flag(
             "--search",
-            "search for a counterexample for this long after the test, even if it has passed. By "
-            "default, only a failed test is followed by a search, of up to 20 s. 0 disables it",
+            "search for a counterexample for up to this long after the test, even if it has "
+            "passed. By default, only a failed test is followed by a search, of up to 20 s. "
+            "0 disables it",
             is_extension=True,
             type=non_negative,
             metavar="SECONDS",

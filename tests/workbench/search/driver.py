@@ -42,8 +42,8 @@ def search(
         return None
 
     seconds = options.search or DEFAULT_SECONDS
-    goal = "a smaller counterexample" if target else "a counterexample"
-    console.print(f"Searching for {goal} for up to {seconds:g} s. Press Ctrl-C to skip.")
+    goal = "smaller counterexample" if target else "counterexample"
+    console.print(f"Searching for a {goal} for up to {seconds:g} s. Press Ctrl-C to skip.")
     console.flush()
     engine = Engine(truncated(record), _startup_seconds(record), target)
     folder = record.folder / run_files.COUNTEREXAMPLE_FOLDER
@@ -60,7 +60,7 @@ def search(
             page.write(folder)
 
     if not example:
-        console.print(f"No counterexample found in {engine.checked_count:,} trials.")
+        console.print(f"No {goal} found in {engine.checked_count:,} trials.")
         return None
     if target and not example.failure.matches(target):
         console.print("No trial reproduced this failure, but one failed differently:")
