@@ -310,6 +310,16 @@ def test_the_smallest_counterexample_for_the_target_wins(search: Search) -> None
     assert example and len(example.trace) == 9
 
 
+def test_a_larger_failure_does_not_restart_the_search_while_a_smaller_is_rerun() -> None:
+    engine, small = Engine(BROADCAST, 0, LOST), fake_counterexample(3)
+    engine._on_fully_shrunk(small)
+    engine._on_counterexample(fake_counterexample(9))
+    assert not engine._shrinker
+    engine._reject(small)
+    engine._on_counterexample(fake_counterexample(9))
+    assert engine._shrinker
+
+
 def test_a_long_counterexample_that_cannot_be_shrunk_is_kept(search: Search) -> None:
     example = search(Engine(BROADCAST, 0, None), 5, scripted(fake_counterexample(50)))
     assert example and len(example.trace) == 50

@@ -350,7 +350,7 @@ FLAGS = {  # grouped by their section in --help
         Flag(
             "--search",
             "search for a counterexample for up to this long after the test, even if it has "
-            "passed. By default, only a failed test is followed by a search, of up to 20 s. "
+            "passed. By default, only a failed test is followed by a search, of up to 30 s. "
             "0 disables it",
             is_extension=True,
             type=non_negative,

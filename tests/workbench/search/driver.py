@@ -20,7 +20,7 @@ from workbench.search.trial import Counterexample, failure_of, run_trial, trunca
 from workbench.search.workers import Workers
 from workbench.store import run_files
 
-DEFAULT_SECONDS = 20.0  # a trial with final reads takes over 10 s
+DEFAULT_SECONDS = 30.0  # a trial with final reads can take over 20 s
 # Suggest --search only if more than this fraction of operations succeeded.
 HEALTHY_OK_FRACTION = 0.9
 MAX_COMMAND_LENGTH = 1_000  # a longer command is shown in the HTML report instead of the console

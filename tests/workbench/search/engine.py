@@ -178,7 +178,8 @@ class Engine:
     def _on_counterexample(self, example: Counterexample) -> None:
         self._target = self._target or example.failure
         current = self._shrinker
-        if not current or self._rank(example) < self._rank(current.example):
+        rival = current.example if current else self._last_candidate
+        if not rival or self._rank(example) < self._rank(rival):
             self._shrinker = Shrinker(example, self._rng, current.tried if current else 0)
 
     def _on_reruns_done(self, candidate: Candidate) -> None:
@@ -200,7 +201,7 @@ class Engine:
         """Drops a false positive. If it came from a simulation, later trials use real nodes."""
         if example.options.simulate:
             self._may_simulate = False
-        self._minimal_op_count = -1
+        self._minimal_op_count, self._last_candidate = -1, None
         if self._shrinker and self._shrinker.example is example:
             self._shrinker = None
 
