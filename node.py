@@ -228,6 +228,8 @@ class Node:
                     lines, _, unread = unread.rpartition(b"\n")
                     self._turn(self._receive, lines)
             self._turn(self._receive, unread)  # the last line may lack its newline
+            while self._requested_turn.action:  # a drained handler has work left, such as a reply
+                self._turn(self._requested_turn.cancel)
         if self._early:
             self.log("stdin closed before an init message arrived, so no request was handled")
 
@@ -275,7 +277,7 @@ class Node:
             try:
                 msg = parse_msg(line)
             except (ValueError, RecursionError) as error:
-                self.log(f"skipped a malformed message: {error!s:.200}: {line[:200]!r}")
+                self.log(f"skipped a malformed message: {error}: {shorten(repr(line[:201]), 200)}")
             else:
                 self._handle(msg)
 
@@ -294,7 +296,7 @@ class Node:
         if type(kind) is not str or type(msg_id) is not int:
             raise RPCError.malformed_request("type must be a string and msg_id an integer")
         if kind not in self._handlers:
-            raise RPCError.not_supported(f"{self.node_id} has no handler for {kind!r:.100}")
+            raise RPCError.not_supported(f"{self.node_id} has no handler for {shorten(repr(kind))}")
         return self._handlers[kind](msg)
 
     def _serve(self, handler: Handler, msg: Message) -> None:
@@ -464,10 +466,15 @@ def parse_msg(line: bytes) -> Message:
     raise ValueError("expected one object, with a string src and an object body")
 
 
+def shorten(text: str, limit: int = 100) -> str:
+    """Truncates a text for an error message. The dots keep a long number from looking complete."""
+    return text if len(text) <= limit else f"{text[:limit]}..."
+
+
 def _parse_finite(text: str) -> float:
     """Rejects NaN and Infinity, which Python would parse but JSON cannot express."""
     if not math.isfinite(number := float(text)):
-        raise ValueError(f"a number is out of range: {text[:20]}")
+        raise ValueError(f"a number is out of range: {shorten(text, 20)}")
     return number
 
 

@@ -43,7 +43,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, Protocol, TypeVar
 from zlib import crc32
 
-from node import Action, Body, Message, Node, RPCError, encode
+from node import Action, Body, Message, Node, RPCError, encode, shorten
 
 # ==================================================================================================
 # Part 1: a single server, as in the tutorial's first chapter
@@ -55,6 +55,9 @@ class Map:
 
     def __init__(self, map: Mapping[Any, Any] | None = None) -> None:
         self.map = map if isinstance(map, Trie) else Trie() | (map or {})  # an immutable dict
+
+    def __repr__(self) -> str:
+        return f"Map({self.map!r})"
 
     def apply(self, op: Body) -> tuple[Map, Body]:
         """Applies an operation, such as {"type": "write", "key": 1, "value": 2}.
@@ -358,7 +361,6 @@ class Raft:
 
     def tick(self) -> None:
         """Checks the election timer. The `end_turn` that follows sends any heartbeats."""
-        self.timer.lower_timeout()
         if self.timer.has_expired():
             self.timer.reset()
             self.role.on_timeout()
@@ -798,6 +800,7 @@ class Leader:
         index = self.reached_by_majority([log.last_index, *match_indexes])
         if index > raft.commit_index and log[index].term == raft.term:
             raft.commit(index)
+            raft.timer.lower_timeout()
 
     def reached_by_majority(self, values: list[int]) -> int:
         """Given a value for each node, returns the highest that a majority has reached."""
@@ -909,26 +912,31 @@ class Leader:
 TICK = 0.04  # between two checks of the timers
 VOTE_RETRY_INTERVAL = 0.3  # between two requests for the same vote
 MIN_TIMEOUT, MAX_TIMEOUT = 0.3, 10.0  # bounds of the election timeout
-TIMEOUT_HALF_LIFE = 10.0  # the election timeout halves in this time, unless a reply raises it
 TIME_SLICE = 0.01  # for applying entries, or for serving reads, in one turn
 
 # In relation to the election timeout
 ROUND_TRIPS_PER_TIMEOUT = 2
 HEARTBEATS_PER_TIMEOUT = 3
 UPDATES_PER_TIMEOUT = 40  # at most, to a follower whose reply is pending
+MAX_RAISE, DECAY = 4, 0.98  # factors: for one slow reply at most, and for each commit
 
 
 class ElectionTimer:
     """Expires one to two timeouts after a reset: at random, so that votes rarely split.
 
     The timeout must be longer than a round trip, and Maelstrom's latency is not known in advance.
-    So candidates and leaders measure it, and followers use their leader's. There is one rule: a
-    slow reply raises the timeout at once, and only time lowers it. A quick reply must not lower it,
-    or one peer that refuses quickly would make a candidate give up on the slow votes that it needs.
+    So candidates and leaders measure it, and followers use their leader's. A slow reply raises the
+    timeout, and each commit lowers it a little. Nothing else may lower it:
+
+    - Not a quick reply, or one peer that refuses quickly would make a candidate give up on the slow
+      votes that it needs.
+    - Not time. Heartbeats wait for no disk, so between two writes the timeout would fall below what
+      a write needs, and each write would cost an election.
     """
 
     def __init__(self, node: Node) -> None:
         self.node, self.timeout = node, MIN_TIMEOUT
+        self.raised_at = -math.inf
         self.reset()
 
     def reset(self) -> None:
@@ -946,13 +954,18 @@ class ElectionTimer:
         self.reset()
 
     def raise_timeout(self, sent_at: float) -> None:
-        """Allows for a round trip that has just ended. An outlier at most doubles the timeout."""
+        """Allows for a round trip that has just ended, unless it began before the last raise.
+
+        One stall of the network delays many replies, and only the first of them should count.
+        """
         wanted = ROUND_TRIPS_PER_TIMEOUT * (self.node.now() - sent_at)
-        self.timeout = max(self.timeout, min(wanted, 2 * self.timeout, MAX_TIMEOUT))
+        if wanted > self.timeout and sent_at >= self.raised_at:
+            self.timeout = min(wanted, MAX_RAISE * self.timeout, MAX_TIMEOUT)
+            self.raised_at = self.node.now()
 
     def lower_timeout(self) -> None:
-        """Called at each tick."""
-        self.timeout = max(MIN_TIMEOUT, self.timeout * 0.5 ** (TICK / TIMEOUT_HALF_LIFE))
+        """A leader's commit index has advanced, so the timeout was long enough for a write."""
+        self.timeout = max(MIN_TIMEOUT, DECAY * self.timeout)
 
 
 class Due(Enum):
@@ -1875,10 +1888,12 @@ class Startup:
             self.on_damage(f"{storage.path} is damaged: {error}")
             return
         self.node.log(f"state is stored in {storage.path}")
-        if stored:
-            self.server.start(storage, *stored)
-        else:
+        if not stored:
             self.recover()
+            return
+        raft = self.server.start(storage, *stored)
+        if not self.node.other_node_ids:
+            raft.become_pre_candidate()  # a node that is alone has no leader to wait for
 
     def on_damage(self, problem: str) -> None:
         if not self.node.other_node_ids:
@@ -1952,10 +1967,11 @@ def transact(state: Map, txn: list[Any]) -> tuple[Map, Body]:
             value_size = len(encode(map[k]))
             size += value_size  # an append costs as much as a read of its list
             if value_size > MAX_VALUE_SIZE:
-                text = f"the list at key {encode(k):.100} would exceed {MAX_VALUE_SIZE:,} bytes"
+                text = f"the list at key {shorten(encode(k))} would exceed {MAX_VALUE_SIZE:,} bytes"
                 return state, RPCError.abort(text).to_json()
         else:
-            text = f"cannot append to key {encode(k):.100}: its value {brief(old)} is not a list"
+            key, value = shorten(encode(k)), brief(old)
+            text = f"cannot append to key {key}: its value {value} is not a list"
             return state, RPCError.malformed_request(text).to_json()
         results.append([f, k, v])
         size += len(encode(results[-1])) + 1
@@ -1985,7 +2001,7 @@ def brief(value: Any) -> str:
         return "[...]" if type(value) is list else "{...}"
     if value is None:
         return ""
-    return (value if type(value) is str else encode(value))[:100]
+    return shorten(value if type(value) is str else encode(value))
 
 
 TrieNode = Any  # a leaf (a dict of up to 64 items), or a branch (a list of 32 nodes)
@@ -2023,6 +2039,9 @@ class Trie(Mapping[Any, Any]):
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
+
+    def __repr__(self) -> str:
+        return "{" + ", ".join(f"{key!r}: {value!r}" for key, value in self.pairs()) + "}"
 
     def pairs(self) -> Iterator[tuple[Any, Any]]:
         """Yields the keys with their values, in an order that differs between processes."""
@@ -2129,21 +2148,21 @@ def check_extent(name: str, value: Any) -> None:
 
 def check_key(key: Any) -> None:
     if type(key) in CONTAINERS or (type(key) is int and abs(key) >= MAX_INTEGER_KEY):
-        text = f"a key cannot be a list, an object or an integer of over 64 bits: {key!r:.100}"
-        raise RPCError.malformed_request(text)
+        text = "a key cannot be a list, an object or an integer of over 64 bits"
+        raise RPCError.malformed_request(f"{text}: {shorten(repr(key))}")
 
 
 def check_txn(txn: Any) -> None:
     if type(txn) is not list or len(txn) > MAX_TXN_LENGTH:
-        text = f"txn must be a list of at most {MAX_TXN_LENGTH:,} operations, not {txn!r:.100}"
-        raise RPCError.malformed_request(text)
+        text = f"txn must be a list of at most {MAX_TXN_LENGTH:,} operations"
+        raise RPCError.malformed_request(f"{text}, not {shorten(repr(txn))}")
     for micro_op in txn:
         match micro_op:
             case ["r" | "w" | "append", key, _]:
                 check_key(key)
             case _:
-                text = f'expected ["r", "w" or "append", key, value], not {micro_op!r:.100}'
-                raise RPCError.malformed_request(text)
+                text = 'expected ["r", "w" or "append", key, value]'
+                raise RPCError.malformed_request(f"{text}, not {shorten(repr(micro_op))}")
 
 
 T = TypeVar("T", bound=NamedTuple)

@@ -73,8 +73,16 @@ def test_a_failed_cas_has_the_tutorials_text(expected: Any, stored: Any, text: s
 
 def test_a_failed_cas_abbreviates_large_values() -> None:
     state = Map({1: "x" * 101, 2: [1]})
-    assert state.apply(cas(1, {"a": 1}, 0))[1]["text"] == f"expected {{...}}, but had {'x' * 100}"
-    assert state.apply(cas(2, 10**100, 0))[1]["text"] == f"expected {10**99}, but had [...]"
+    text = f"expected {{...}}, but had {'x' * 100}..."
+    assert state.apply(cas(1, {"a": 1}, 0))[1]["text"] == text
+    assert state.apply(cas(2, 10**99, 0))[1]["text"] == f"expected {10**99}, but had [...]"
+    assert state.apply(cas(2, 10**100, 0))[1]["text"] == f"expected {10**99}..., but had [...]"
+
+
+def test_a_map_shows_its_items() -> None:
+    state, _ = Map({1: "a"}).apply(write(True, [2]))
+    assert repr(state) == "Map({1: 'a', True: [2]})"
+    assert repr(Map()) == "Map({})"
 
 
 def test_an_unknown_operation_is_error_10() -> None:

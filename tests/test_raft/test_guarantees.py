@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import shutil
 import tracemalloc
@@ -38,9 +39,11 @@ def test_each_number_in_the_readmes_table_is_that_of_its_constant() -> None:
     readme = (ROOT / "README.md").read_text("utf-8")
     table = readme[readme.index("| Guarantee |") :].partition("\n\n")[0]
     writes = raft.SESSION_WINDOW // (raft.REPLY_OVERHEAD + len(encode(WRITE_OK)))
+    commits = math.ceil(math.log(raft.MIN_TIMEOUT / raft.MAX_TIMEOUT, raft.DECAY))
     assert raft.MAX_VALUE_SIZE == raft.MAX_REQUEST_SIZE
     for phrase in (
         f"under {raft.MAX_TIMEOUT:g} s",
+        f"committed ({commits} at most)",
         f"{raft.MAX_REQUEST_SIZE / 1e3:g} kB of ASCII JSON and {raft.MAX_NESTING} levels",
         f"{raft.MAX_TXN_LENGTH:,} operations and {raft.MAX_REPLY_SIZE / 1e3:g} kB",
         f"last {raft.SESSION_WINDOW / 1e6:g} MB of replies ({writes // 1000},000 writes)",

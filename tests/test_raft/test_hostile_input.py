@@ -41,6 +41,8 @@ REQUESTS = {
     '"type": "write", "key": {"a": 1}, "value": 1': KEY,
     '"type": "txn", "txn": [["w", [1], 1]]': KEY,
     '"type": "txn", "txn": 5': "txn must be a list of at most 1,000 operations, not 5",
+    f'"type": "txn", "txn": {10**100}': r"operations, not 10{99}\.\.\.",
+    f'"type": "read", "key": {10**100}': r"over 64 bits: 10{99}\.\.\.",
     '"type": "txn", "txn": [["r", 1]]': TXN,
     '"type": "txn", "txn": [["fly", 1, 2]]': TXN,
     '"type": "txn", "txn": [["append", "one", 2]]': "its value 1 is not a list",

@@ -6,7 +6,6 @@ Sections 6.2, 6.4 and 9.6 are from Ongaro's thesis. test_mutants.py covers the s
 from __future__ import annotations
 
 import json
-import math
 import random
 import threading
 from collections.abc import Callable
@@ -20,13 +19,14 @@ import pytest
 from node import Body, Message, Node, RPCError
 from raft import (
     BACKTRACK_STEP,
+    DECAY,
+    MAX_RAISE,
     MAX_SNAPSHOT_LAG,
     MAX_TIMEOUT,
     MESSAGE_SIZE,
     MIN_TIMEOUT,
     NO_OP,
     TICK,
-    TIMEOUT_HALF_LIFE,
     Entry,
     HardState,
     Log,
@@ -159,11 +159,6 @@ def test_5_1_an_error_reply_counts_as_no_reply() -> None:
 # Section 5.2: leader election
 
 
-@pytest.fixture
-def constant_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raft.TIMEOUT_HALF_LIFE", math.inf)
-
-
 def test_5_2_a_follower_without_a_leader_requests_votes() -> None:
     node = Single("n1")
     node.advance(MIN_TIMEOUT - 0.01)
@@ -180,7 +175,6 @@ def test_5_2_a_server_remains_a_follower_while_it_receives_heartbeats() -> None:
         assert node.role == "follower"
 
 
-@pytest.mark.usefixtures("constant_timeout")
 def test_5_2_granting_a_vote_resets_the_election_timer() -> None:
     """The voter here is a pre-candidate whose timer is about to expire."""
     node = Single("n1")
@@ -250,7 +244,6 @@ def test_5_2_a_candidate_that_does_not_win_starts_a_new_election() -> None:
     assert node.raft.term == 2
 
 
-@pytest.mark.usefixtures("constant_timeout")
 def test_5_2_election_timeouts_are_random() -> None:
     node, waits = Single("n1"), list[float]()
     for _ in range(20):
@@ -550,38 +543,50 @@ def test_5_6_a_candidate_measures_the_round_trip_even_from_an_earlier_campaign()
     assert node.role == "pre-candidate" and node.raft.timer.timeout > MIN_TIMEOUT
 
 
-def test_5_6_one_slow_vote_at_most_doubles_the_timeout() -> None:
+def test_5_6_one_slow_vote_at_most_quadruples_the_timeout() -> None:
     node = Single()
     node.reply("n1")
     node.time += 5  # without running any timers, as if the process had been suspended
     node.reply("n1")
-    assert last_request(node, "n1")["election_timeout"] == 2 * MIN_TIMEOUT
+    assert last_request(node, "n1")["election_timeout"] == MAX_RAISE * MIN_TIMEOUT
 
 
-def test_5_6_one_slow_round_at_most_doubles_the_leaders_timeout() -> None:
+def test_5_6_one_slow_round_at_most_quadruples_the_leaders_timeout() -> None:
     node = leader()
     node.request("n0", write(7))
     node.time += 5
     node.reply("n1")
-    assert last_request(node, "n1")["election_timeout"] == 2 * MIN_TIMEOUT
+    assert last_request(node, "n1")["election_timeout"] == MAX_RAISE * MIN_TIMEOUT * DECAY
 
 
-@pytest.mark.usefixtures("constant_timeout")
+def test_5_6_a_stall_that_delays_many_replies_raises_the_timeout_once() -> None:
+    node = leader()
+    requests = [next_request(node, "n1") for _ in range(2)]
+    node.time += 5
+    for request in requests:
+        node.reply("n1", request)
+    assert node.raft.timer.timeout == MAX_RAISE * MIN_TIMEOUT
+
+
 def test_5_6_no_quick_reply_lowers_the_timeout() -> None:
     node = Single()
     node.hear("n1", "append_entries", term=1, election_timeout=4.0)
     node.elect("n1")
     node.reply("n2", sent(node, "n2", "request_vote")[-1], vote_granted=False)
     keep_leading(node, 1)
-    assert node.raft.timer.timeout == 4.0
+    assert node.raft.timer.timeout == 4.0 * DECAY  # for the commit of its no-op
 
 
-def test_5_6_the_timeout_halves_in_each_half_life_down_to_the_minimum() -> None:
-    node = Single("n1")
-    node.hear("n0", "append_entries", term=1, election_timeout=1.6)
-    for timeout in (0.8, 0.4, MIN_TIMEOUT):
-        node.advance(TIMEOUT_HALF_LIFE)
-        assert node.raft.timer.timeout == pytest.approx(timeout, rel=0.01)
+def test_5_6_each_commit_lowers_the_timeout_and_time_does_not() -> None:
+    node = leader()
+    node.raft.timer.timeout = MAX_TIMEOUT
+    keep_leading(node, 20)
+    timeouts = [node.raft.timer.timeout]
+    for _ in range(174):
+        node.request("n0", write(7))
+        node.reply("n1")
+        timeouts.append(node.raft.timer.timeout)
+    assert timeouts[:2] == [MAX_TIMEOUT, MAX_TIMEOUT * DECAY] and timeouts[-1] == MIN_TIMEOUT
 
 
 def test_5_6_the_election_timeout_tracks_the_majority_not_the_fastest_follower() -> None:
@@ -603,14 +608,14 @@ def test_5_6_a_timer_set_far_ahead_does_not_sleep_through_the_death_of_a_later_l
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_5_6_a_leader_is_elected_promptly_once_latency_drops(seed: int) -> None:
+def test_5_6_a_leader_is_elected_within_a_timeout_once_latency_drops(seed: int) -> None:
     cluster = RaftCluster(seed=seed)
     cluster.advance(2)
     for _ in range(8):  # delay messages by up to 3 s
         cluster.advance(3, delivering=False)
         for _ in range(len(cluster.mail)):
             cluster.step()
-    assert cluster.until(cluster.leader, seconds=2)
+    assert cluster.until(cluster.leader, seconds=2 * MAX_TIMEOUT)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -636,6 +641,16 @@ def assert_settles(cluster: SlowCluster, interval: float, value: Any = 7) -> Non
 def test_5_6_leaders_do_not_change_forever_with_a_slow_disk(interval: float, seed: int) -> None:
     """Between occasional writes, heartbeats are fast, because they need no disk."""
     assert_settles(SlowCluster(seed, save_time=0.5), interval)
+
+
+@pytest.mark.parametrize(("size", "save_time", "interval"), [(3, 0.3, 10), (5, 0.5, 30)])
+def test_5_6_a_rare_write_to_a_slow_disk_costs_no_election(
+    size: int, save_time: float, interval: float
+) -> None:
+    cluster = SlowCluster(size=size, save_time=save_time)
+    cluster.advance(20)
+    term = cluster.term()
+    assert cluster.write_for(6 * interval, interval) == 6 and cluster.term() == term
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -711,9 +726,7 @@ def test_7_a_node_restarts_with_its_snapshot_and_the_entries_after_it(tmp_path: 
     take_snapshot(cluster.rafts["n0"])
     cluster.ask("n0", write(2))
     cluster.start("n0")
-    cluster.advance(TICK)
-    assert (cluster.rafts["n0"].log.base, cluster.values()) == (2, [1])
-    cluster.until(cluster.leader)
+    assert (cluster.rafts["n0"].log.base, cluster.values()) == (2, [None])
     assert cluster.ask("n0", READ) == {"type": "read_ok", "value": 2}
 
 

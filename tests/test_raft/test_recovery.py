@@ -295,7 +295,7 @@ def test_4_any_node_may_restart_at_any_message_of_the_first_start(
         cluster.mail += late
         cluster.advance(2)
         assert cluster.ask(victim, write(7)) == WRITE_OK, messages
-        cluster.advance(0.2)
+        cluster.advance(1)  # until a heartbeat has brought the commit index
         assert cluster.values() == [7, 7, 7], messages
         cluster.kill(*cluster.ids)
     assert messages > 30

@@ -16,7 +16,7 @@ import pytest
 import raft
 from node import Body
 from raft import Entry, RecordFile
-from tools.cluster import RaftCluster, Single, chunks, command, write
+from tools.cluster import READ, RaftCluster, Single, chunks, command, write
 from workbench.run.virtual_node import Exited
 
 NODE_IDS = ["n0", "n1", "n2"]
@@ -173,6 +173,23 @@ def start(folder: Path | str, *node_ids: str, **environment: str) -> tuple[str, 
     )
     assert done.returncode == (0 if "init_ok" in done.stdout else 1)
     return done.stdout, done.stderr
+
+
+@pytest.mark.parametrize("snapshot_threshold", [0, raft.SNAPSHOT_THRESHOLD])
+def test_a_node_that_is_alone_serves_piped_requests_after_a_restart(
+    tmp_path: Path, snapshot_threshold: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Restoring a snapshot takes several turns, and stdin closes after the first."""
+    monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", snapshot_threshold)
+    cluster = RaftCluster(1, tmp_path)
+    cluster.ask("n0", write(7))
+    cluster.advance(1)
+    cluster.kill("n0")
+    bodies: list[Body] = [{"type": "init", "node_id": "n0", "node_ids": ["n0"]}, READ]
+    lines = [json.dumps({"src": "c2", "body": {**body, "msg_id": 1}}) for body in bodies]
+    command = [sys.executable, raft.__file__, "--data-dir", str(tmp_path)]
+    output = subprocess.check_output(command, input="\n".join(lines), text=True)
+    assert json.loads(output.splitlines()[-1])["body"].get("value") == 7
 
 
 def used_by_another_node(folder: Path) -> object:

@@ -64,7 +64,7 @@ def test_seed_produces_the_same_files_with_any_python_and_hash_seed(tmp_path: Pa
     for number, python in enumerate(pythons()):
         again = run_files(tmp_path / str(number), python)
         assert [name for name in first if again[name] != first[name]] == [], python
-    assert run_files(tmp_path / "other", sys.executable, 3)["history.edn"] != first["history.edn"]
+    assert run_files(tmp_path / "other", sys.executable, 2)["history.edn"] != first["history.edn"]
 
 
 NONDETERMINISTIC = """#!/usr/bin/env python3
