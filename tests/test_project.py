@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import tarfile
+import unicodedata
 from collections.abc import Container
 from concurrent.futures import ThreadPoolExecutor
 from graphlib import TopologicalSorter
@@ -413,6 +414,17 @@ def test_usage(clone: Clone) -> None:
     assert clone.run("-h")[1].startswith("usage: ./maelstrom COMMAND ARGS\n")
     error = "maelstrom: unknown command tset; see ./maelstrom --help\n"
     assert clone.run("tset") == (255, "", error)
+
+
+@pytest.mark.parametrize("dash", ["EN DASH", "EM DASH", "MINUS SIGN"])
+@pytest.mark.parametrize("option", ["{}-nemesis", "{}nemesis", "-{}nemesis", "--time{}limit"])
+def test_a_typographic_dash_is_an_error(option: str, dash: str, clone: Clone) -> None:
+    """The real Maelstrom would pass such an option to the nodes, and test them without it."""
+    clone.put(clone.bin / "maelstrom", "real")
+    typed = option.format(unicodedata.lookup(dash))
+    status, out, stderr = clone.run("test", typed, "partition")
+    assert (status, out) == (255, "") and dash.lower() in stderr
+    assert clone.run("test", "--bin", f"a{typed}", "--", typed)[1].startswith("real test")
 
 
 def test_an_old_python_gets_a_one_line_error(clone: Clone) -> None:
