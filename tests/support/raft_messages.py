@@ -193,6 +193,11 @@ VIOLATIONS: list[tuple[Code, dict[str, Any], list[Message]]] = [
         [*FIRST_TERM, campaign("n0", 2, dest="n3"), *[vote("n3", "n0", 2)] * 2, append("n0", 2)],
     ),
     (
+        "majority-vote",
+        {"case": "unelected", "nodes": ["n1"], "term": 2},
+        [*FIRST_TERM, append("n1", 1, (1, 2)), ack("n2", "n1", 2, False), append("n1", 2, (1, 2))],
+    ),
+    (
         "election-restriction",
         {"case": "log-shrank", "restarted": False, "late": True},
         [*FIRST_TERM, append("n1", 1, entries=(1,)), campaign("n2", 2, (1, 1), "n0")],

@@ -21,7 +21,7 @@ from workbench.clock import SECOND
 from workbench.model import journal
 from workbench.model.history import Op
 from workbench.model.record import Record
-from workbench.report.summary import count_warnings
+from workbench.report.summary import caveats
 from workbench.search.trial import failure_of, strict_failure_of
 
 STOPS_AFTER_ONE_ID = """
@@ -113,7 +113,7 @@ def test_an_outage_fails_only_a_strict_test(flag: str, tmp_path: Path) -> None:
     run = simulate(tmp_path, STOPS_AFTER_ONE_ID.format(1), f"-w unique-ids --time-limit 12 {flag}")
     find(findings(run), "stopped-serving", events=[1])
     assert run.valid == (not flag)
-    assert flag or count_warnings(findings(run)) == "1 outage"
+    assert flag or caveats(run, findings(run)) == "1 outage"
     assert not failure_of(run)  # no trial could reproduce it
     assert bool(strict_failure_of(run)) == bool(flag)
 

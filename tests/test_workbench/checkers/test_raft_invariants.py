@@ -147,6 +147,22 @@ def test_a_truncated_body_is_not_parsed() -> None:
 
 
 LEGAL_EXCHANGES = {
+    "the first leader is fixed in advance": [*FIRST_TERM[2:], *SECOND_TERM],
+    "the fixed first leader starts after an election": [
+        campaign("n0", 2),
+        vote("n2", "n0", 2),
+        append("n1", 1),
+    ],
+    "a leader is elected by messages of a custom type": [
+        *FIRST_TERM,
+        ("n2", "n0", {"type": "view_change", "term": 2}),
+        append("n0", 2, (1, 2)),
+    ],
+    "the only voter leads a second term before its learners can vote": [
+        *FIRST_TERM[2:],
+        append("n1", 2, (1, 2)),
+        campaign("n0", 3, (1, 2)),
+    ],
     "a follower reports a prefix in last_log_index": [
         *FIRST_TERM[:-1],
         ack("n2", "n1", 1, last_log_index=1),

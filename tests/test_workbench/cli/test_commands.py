@@ -118,6 +118,17 @@ def test_quiet_prints_one_line(folder: Path) -> None:
     assert status and out.startswith("invalid: ") and out.count("\n") == 1
 
 
+def test_quiet_gives_the_reason_for_the_verdict_and_not_the_first_finding(folder: Path) -> None:
+    args = "--node-count 3 --time-limit 5 --simulate --nemesis kill --seed 3 --quiet"
+    status, out, _ = maelstrom(folder, "test", *RAFT, *args.split())
+    assert saved_findings(folder)[0].severity == "cause"
+    assert status == 1 and out.startswith("invalid: No operation succeeded")
+
+
+def test_the_first_line_says_that_this_is_not_the_real_maelstrom(folder: Path) -> None:
+    assert "not the real Maelstrom" in maelstrom(folder, *SHORT)[1].splitlines()[0]
+
+
 def test_verbose_prints_all_operations_and_the_results(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -212,7 +223,7 @@ def test_repeated_tests_stop_at_the_first_failure(
 ) -> None:
     assert cli.main([*SHORT, "--test-count", "2"]) == 0
     out = capsys.readouterr().out
-    assert "raft.py with 1 node, --seed 1\n" in out and "raft.py with 1 node, --seed 2\n" in out
+    assert "raft.py with 1 node, --seed 1." in out and "raft.py with 1 node, --seed 2." in out
     assert cli.main([*SHORT, "--test-count", "2", "--availability", "total"]) == 1
     assert capsys.readouterr().out.count("--seed") == 1
     assert find(saved_findings(Path()), "low-availability").details["outcomes"]

@@ -349,6 +349,23 @@ def test_a_discarded_rerun_is_repeated(search: Search) -> None:
     assert example and example.reproductions == RERUNS
 
 
+def test_a_counterexample_is_kept_if_time_runs_out_during_its_reruns(search: Search) -> None:
+    engine, example = Engine(BROADCAST, 0, None), fake_counterexample(3)
+    engine._on_fully_shrunk(example)
+    assert search(engine, 0) == example._replace(reproductions=RERUNS)
+
+
+@pytest.mark.parametrize(("misses", "is_confirmed"), [(RERUNS - 1, True), (RERUNS, False)])
+def test_a_counterexample_must_fail_alone_in_the_same_way_and_without_shortcuts(
+    misses: int, is_confirmed: bool, tmp_path: Path
+) -> None:
+    original, example = replace(BROADCAST, simulate=False), fake_counterexample(3)
+    outcomes = scripted(*[fake_counterexample(3, STALE)] * misses, example)
+    pool = InlineWorkers(tmp_path, lambda trial, _: example if trial.simulate else outcomes())
+    rerun = Engine(original, 0, None).rerun_alone(example, pool, is_skipped=lambda: False)
+    assert bool(rerun) == is_confirmed
+
+
 def test_each_core_gets_a_trial_on_a_busy_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     ticks = count()
     monkeypatch.setattr(time, "monotonic", lambda: next(ticks) * workers.SETTLE_SECONDS * 1.1)
@@ -375,7 +392,9 @@ def test_a_failure_that_a_shortcut_may_have_caused_needs_confirmation(
         example = fake_counterexample(4)
         return example._replace(options=trial, depends_on_recovery=depends_on_recovery)
 
-    assert bool(search(Engine(original, 0, None), 5, fail_only_with_shortcut)) == is_reported
+    engine = Engine(original, 0, None)
+    found = search(engine, 5, fail_only_with_shortcut)
+    assert bool(found and not engine.is_unconfirmed(found)) == is_reported
     assert failures
 
 

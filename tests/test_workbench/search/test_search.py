@@ -18,6 +18,7 @@ import pytest
 from support import ROOT
 from support.findings import find, saved_findings
 from support.terminal import ENVIRONMENT, runnable
+from workbench.report.html import page
 from workbench.store.run_files import read_run, recorded_command
 
 DEADLINE_SECONDS = 300
@@ -247,11 +248,41 @@ def test_there_is_no_search_without_operations(tmp_path: Path, start: Start) -> 
     assert "counterexample" not in output
 
 
-def test_the_search_never_changes_the_verdict(tmp_path: Path, start: Start) -> None:
-    """Only trials see duplicate ids, as if they shared a counter."""
-    node = id_node(tmp_path, counter="0 if 'trial-' in os.getcwd() else len(requests)")
-    process = start(
-        node, "-w unique-ids --node-count 1 --simulate --time-limit 2 --strict --search 200"
-    )
-    assert "Found a counterexample" in process.communicate()[0]
-    assert process.returncode == 0
+ONLY_TRIALS_FAIL = "0 if 'trial-' in os.getcwd() else len(requests)"
+SEARCH = "-w unique-ids --simulate --time-limit 2 --search 200"
+
+
+def test_a_counterexample_fails_a_run_whose_test_has_passed(tmp_path: Path, start: Start) -> None:
+    process = start(id_node(tmp_path, ONLY_TRIALS_FAIL), f"{SEARCH} --node-count 3 --test-count 2")
+    output = process.communicate()[0]
+    assert process.returncode == 1 and output.splitlines()[-1].startswith("Analysis invalid!")
+    assert output.count(SEARCHING) == 1 and "The test itself passed" in output
+    find(saved_findings(tmp_path), "counterexample", node_count=[1, 3])
+
+    run = tmp_path / "store" / "latest"
+    record = read_run(run)
+    assert (record.valid, record.validity("workload")) == (False, True)
+    for report in (run / "report.html").read_text(), page.write(run).read_text():
+        assert ">invalid</b>" in report and "The test itself passed" in report
+
+
+def test_quiet_gives_the_counterexample_as_the_reason(tmp_path: Path, start: Start) -> None:
+    process = start(id_node(tmp_path, ONLY_TRIALS_FAIL), f"{SEARCH} --node-count 1 --quiet")
+    _note, line = process.communicate()[0].splitlines()  # the launcher's note is on stderr
+    assert line.startswith("invalid: The test itself passed") and "Duplicate" in line
+
+
+def test_a_counterexample_that_does_not_fail_alone_leaves_the_verdict(
+    tmp_path: Path, start: Start
+) -> None:
+    """Only the trials in the search's own folder fail, as if they disturbed each other."""
+    at_startup = """
+first, here = os.path.dirname(__file__) + "/first", os.path.dirname(os.getcwd())
+if "trial-" in here and not os.path.islink(first):
+    os.symlink(here, first)
+is_disturbed = "trial-" in here and os.readlink(first) == here
+"""
+    node = id_node(tmp_path, "0 if is_disturbed else len(requests)", at_startup=at_startup)
+    process = start(node, f"{SEARCH} --node-count 1")
+    assert "Valid, but with 1 unconfirmed counterexample" in process.communicate()[0]
+    assert process.returncode == 0 and read_run(tmp_path / "store" / "latest").valid

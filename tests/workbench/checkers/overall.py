@@ -7,6 +7,7 @@ As in maelstrom.core, the results have several parts, and the run is valid if al
     :availability  the fraction of ok operations, which must reach --availability
     :exceptions    protocol violations, and errors that aborted the run
     :net           message counts; always valid
+    :search        present only if the search after the test has made the run invalid
 """
 
 from __future__ import annotations
@@ -101,6 +102,14 @@ def run_verdict(
     valid = combine_validity(part[VALID] for part in parts.values())
     parts[VALID] = UNKNOWN if valid is None else valid
     return Verdict(valid, parts, verdict.findings, verdict.files)
+
+
+def add_counterexample(record: Record, finding: Finding) -> None:
+    """Makes a run invalid because of a counterexample that the search has found after its test."""
+    record.metadata.counterexample = finding
+    parts = {name: part for name, part in record.results.items() if name != VALID}
+    search = keyed({"valid?": False, "why": finding})
+    record.results = parts | keyed({"search": search, "valid?": False})
 
 
 def outages(record: Record) -> Iterator[Finding]:

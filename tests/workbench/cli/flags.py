@@ -225,7 +225,7 @@ FLAGS = {  # grouped by their section in --help
         ),
         Flag(
             "--quiet",
-            "print only the verdict and its first reason, on one line",
+            "print only the verdict and the reason for it, on one line",
             short="-q",
             is_extension=True,
             action="store_true",
@@ -350,8 +350,8 @@ FLAGS = {  # grouped by their section in --help
         Flag(
             "--search",
             "search for a counterexample for up to this long after the test, even if it has "
-            "passed. By default, only a failed test is followed by a search, of up to 30 s. "
-            "0 disables it",
+            "passed. A counterexample makes the run invalid. By default, only a failed test is "
+            "followed by a search, of up to 30 s. 0 disables it",
             is_extension=True,
             type=non_negative,
             metavar="SECONDS",

@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from workbench.checkers.overall import add_counterexample
 from workbench.cli import flags
 from workbench.clock import Interrupted, interruptible
 from workbench.explain import explain
@@ -21,10 +22,9 @@ from workbench.report.console import GREEN, RED, YELLOW, Console, Progress
 from workbench.report.diagnostics import headline, render
 from workbench.report.drawing import file_text
 from workbench.report.html import page
-from workbench.report.summary import conclusion, count_warnings, results_map
+from workbench.report.summary import caveats, conclusion, reason_for_verdict, results_map
 from workbench.run.runner import run_test
 from workbench.search.driver import search
-from workbench.search.trial import Counterexample
 from workbench.store import run_files
 
 # Maelstrom's exit status and last line for each verdict, and the colour that we print it in.
@@ -62,7 +62,8 @@ def _run(options: Options, signals: list[str]) -> int:
     console = Console(is_quiet=options.quiet)
     record = Record(options, run_files.create_folder(options.workload))
     nodes = "1 node" if options.node_count == 1 else f"{options.node_count} nodes"
-    console.info("workbench", f"{options.bin} with {nodes}, --seed {options.seed}")
+    run = f"{options.bin} with {nodes}, --seed {options.seed}"
+    console.info("workbench", f"{run}. This is the workbench, not the real Maelstrom.")
     for note in options.notes:
         console.info("workbench", note)
     try:
@@ -78,12 +79,17 @@ def _run(options: Options, signals: list[str]) -> int:
     # From here on, Ctrl-C only skips the search and any further tests.
     with interruptible(signals.append):
         _print_conclusion(console, record, findings)
-        counterexample = search(record, console, is_skipped=lambda: bool(signals))
-        status = _print_verdict(console, record, findings, counterexample)
+        if counterexample := search(record, console, signals):
+            add_counterexample(record, counterexample)
+            findings.insert(0, counterexample)
+            console.print(render(counterexample, record))
+        status = _print_verdict(console, record, findings)
         if options.quiet:
-            Console().print(_one_line_verdict(record, findings, counterexample))
+            Console().print(_one_line_verdict(record, findings))
         if disk_error:
             raise disk_error
+        if counterexample:
+            run_files.write_metadata(record)
         run_files.write_results(record, results_map(record, findings))
         run_files.write_log(record, "".join(console.log))
         if _has_report(record):
@@ -105,12 +111,7 @@ def _has_report(record: Record) -> bool:
     return bool(record.history or not record.valid) and run_files.wants_report()
 
 
-def _print_verdict(
-    console: Console,
-    record: Record,
-    findings: Sequence[Finding],
-    counterexample: Counterexample | None,
-) -> int:
+def _print_verdict(console: Console, record: Record, findings: Sequence[Finding]) -> int:
     """Prints the location of the results and Maelstrom's last line. Returns the exit status."""
     status, colour, last_line = LAST_LINES[record.valid]
     if abort := record.metadata.abort:
@@ -120,30 +121,25 @@ def _print_verdict(
         last_line = "The test was interrupted."
     hint = "; open its report.html in a browser" if _has_report(record) else ""
     console.print(f"The results are in {record.folder.relative_to(Path.cwd())}{hint}.\n\n")
-    if counterexample and record.valid:
-        console.print("This run was valid, but the search found a counterexample (above).", YELLOW)
-    elif counterexample:
+    if record.valid and (text := caveats(record, findings)):
+        console.print(f"Valid, but with {text}: see above.", YELLOW)
+    elif (record.folder / run_files.COUNTEREXAMPLE_FOLDER).exists():
         console.print("See the counterexample above.", YELLOW)
-    if record.valid and (warnings := count_warnings(findings)):
-        console.print(f"Valid, but with {warnings}: see above.", YELLOW)
     console.print(last_line, colour)
     console.flush()
     return status
 
 
-def _one_line_verdict(
-    record: Record, findings: Sequence[Finding], counterexample: Counterexample | None
-) -> str:
-    """Returns the output for --quiet: the verdict and the first reason for it."""
+def _one_line_verdict(record: Record, findings: Sequence[Finding]) -> str:
+    """Returns the output for --quiet: the verdict and the reason for it."""
     verdict = VERDICT_WORDS[record.valid]
-    if record.valid and not counterexample:
-        warnings = count_warnings(findings)
-        return f"{verdict}, with {warnings}" if warnings else verdict
     if record.valid:
-        verdict += ", but the search found a counterexample"
-    problems = (render(finding, record) for finding in findings if finding.severity != "note")
-    reason = counterexample.description if counterexample else next(problems, "")
-    return f"{verdict}: {shorten(' '.join(reason.split()))}" if reason else verdict
+        text = caveats(record, findings)
+        return f"{verdict}, with {text}" if text else verdict
+    if reason := reason_for_verdict(record, findings):
+        first_line = render(reason, record, label=False).partition("\n")[0]
+        return f"{verdict}: {shorten(first_line)}"
+    return verdict
 
 
 def _save(record: Record, files: Mapping[str, Any]) -> OSError | None:

@@ -42,8 +42,10 @@ CHALLENGE_GOALS = {
 
 
 def verdict_reasons(record: Record) -> Iterator[Finding]:
-    """Yields the reason why the run stopped early, if it did, and then the checker's findings."""
+    """Yields a counterexample, the reason for an early stop, and then the checker's findings."""
     metadata = record.metadata
+    if metadata.counterexample:
+        yield metadata.counterexample
     for finding in filter(None, [metadata.violation, metadata.abort, metadata.interruption]):
         yield replace(finding, severity="reason")
         if finding.severity == "warning":

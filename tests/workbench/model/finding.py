@@ -107,6 +107,7 @@ ProtocolCode = Literal[
 RunCode = Literal[
     "cas-type-mismatch",
     "challenge-goals",
+    "counterexample",
     "failed-result",
     "isolated-nodes",
     "low-availability",

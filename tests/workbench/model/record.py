@@ -72,6 +72,7 @@ class Metadata:
     violation: Finding | None = None  # a protocol violation or, with --strict, the first warning
     abort: Finding | None = None  # why the run could not continue
     interruption: Finding | None = None
+    counterexample: Finding | None = None  # if the search, and not the test, made the run invalid
     start: int = 0  # ns; when setup finished and operations could start
     end: int = 0  # ns
 

@@ -97,13 +97,25 @@ def served_fraction(ops: Sequence[Operation]) -> float:
     return sum(outcome(op) in ("ok", "rejected") for op in ops) / len(ops)
 
 
-def count_warnings(findings: Sequence[Finding]) -> str:
-    """Returns what qualifies a valid verdict: "2 safety warnings and 1 outage", or ""."""
+def reason_for_verdict(record: Record, findings: Sequence[Finding]) -> Finding | None:
+    """Returns the finding that decided a verdict other than valid. Of several, the gravest."""
+    metadata = record.metadata
+    reasons = [finding for finding in findings if finding.severity == "reason"]
+    if record.validity("workload") is False:
+        reasons.sort(key=lambda finding: finding not in metadata.checker_findings)
+    return (
+        metadata.counterexample or metadata.violation or metadata.abort or next(iter(reasons), None)
+    )
+
+
+def caveats(record: Record, findings: Sequence[Finding]) -> str:
+    """Returns what qualifies a valid verdict, such as "2 safety warnings and 1 outage", or ""."""
     counts = {
         "safety warning": sum(each.severity == "warning" and each.is_safety for each in findings),
         "outage": sum(each.code == "stopped-serving" for each in findings),
+        "unconfirmed counterexample": (record.folder / run_files.COUNTEREXAMPLE_FOLDER).exists(),
     }
-    return " and ".join(f"{n} {name}{'s' if n > 1 else ''}" for name, n in counts.items() if n)
+    return " and ".join(f"{n:d} {name}{'s' if n > 1 else ''}" for name, n in counts.items() if n)
 
 
 def describe_failure(record: Record) -> str:

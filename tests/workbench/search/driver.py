@@ -5,18 +5,21 @@ from __future__ import annotations
 import shlex
 import shutil
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from workbench.clock import SECOND
-from workbench.model.options import launcher, to_argv
+from workbench.model.finding import Finding
+from workbench.model.options import Options, launcher, to_argv
 from workbench.model.record import Record
 from workbench.report import trace
 from workbench.report.console import Console
 from workbench.report.html import page
 from workbench.search.engine import RERUNS, Engine
-from workbench.search.trial import Counterexample, failure_of, run_trial, truncated
+from workbench.search.trial import Counterexample, Outcome, failure_of, run_trial, truncated
 from workbench.search.workers import Workers
 from workbench.store import run_files
 
@@ -24,14 +27,18 @@ DEFAULT_SECONDS = 30.0  # a trial with final reads can take over 20 s
 # Suggest --search only if more than this fraction of operations succeeded.
 HEALTHY_OK_FRACTION = 0.9
 MAX_COMMAND_LENGTH = 1_000  # a longer command is shown in the HTML report instead of the console
+UNCONFIRMED = """\
+Found an unconfirmed counterexample. It has not failed on its own, so it does not affect the
+verdict. Trials run in parallel, and share any fixed files and ports that your node uses."""
 
 
-def search(
-    record: Record, console: Console, is_skipped: Callable[[], bool]
-) -> Counterexample | None:
-    """Searches if the test has failed, or if --search asks for it, until `is_skipped()`.
+def search(record: Record, console: Console, signals: Sized) -> Finding | None:
+    """Searches if the test has failed, or if --search asks for it.
 
-    Prints the counterexample, and saves its files in a subfolder of the test's folder.
+    Prints the counterexample, and saves its files in a subfolder of the test's folder. Returns a
+    finding if the counterexample makes the run invalid, which the test itself had not.
+
+    `signals` grows when a signal arrives. The first one ends the search, and the next the reruns.
     """
     options, target = record.options, failure_of(record)
     if options.search == 0 or not _can_search(record) or console.write_error:
@@ -46,30 +53,68 @@ def search(
     console.print(f"Searching for a {goal} for up to {seconds:g} s. Press Ctrl-C to skip.")
     console.flush()
     engine = Engine(truncated(record), _startup_seconds(record), target)
-    folder = record.folder / run_files.COUNTEREXAMPLE_FOLDER
-    example = None
-    # The verdict must be printed even if the disk is full, or the program has been deleted. The
-    # trials' path is short, because nodes may create Unix sockets, whose path length is limited.
-    with (
-        suppress(OSError),
-        closing(Workers(Path(tempfile.mkdtemp(prefix="trial-")), run_trial)) as workers,
-    ):
-        if example := engine.run(workers, seconds, is_skipped):
-            with suppress(shutil.Error):  # it copies all else, but not a socket
-                shutil.copytree(example.folder, folder)
-            page.write(folder)
+    has_failed = record.valid is False
 
-    if not example:
+    def find(workers: Workers[Options, Outcome]) -> Counterexample | None:
+        example = engine.run(workers, seconds, is_skipped=lambda: bool(signals))
+        # After a failed test, nothing depends on the result, so it is not worth more time.
+        return None if has_failed and example and engine.is_unconfirmed(example) else example
+
+    if not (example := _run(record, find)):
         console.print(f"No {goal} found in {engine.checked_count:,} trials.")
         return None
-    if target and not example.failure.matches(target):
+    is_confirmed = True
+    if not has_failed:
+        console.print("A trial has failed. Rerunning it alone, to confirm that.")
+        console.flush()
+        count = len(signals)
+        rerun = partial(engine.rerun_alone, example, is_skipped=lambda: len(signals) > count)
+        confirmed = _run(record, rerun)
+        example, is_confirmed = confirmed or example._replace(reproductions=None), bool(confirmed)
+
+    if not is_confirmed:
+        console.print(UNCONFIRMED)
+    elif target and not example.failure.matches(target):
         console.print("No trial reproduced this failure, but one failed differently:")
     else:
         console.print("Found a counterexample:")
     console.print(format_counterexample(example, record.folder))
     if not engine.is_minimal():
         console.print("Shrinking stopped early, so this counterexample may not be minimal.")
+    return _finding(example, record) if is_confirmed and not has_failed else None
+
+
+def _run(
+    record: Record, find: Callable[[Workers[Options, Outcome]], Counterexample | None]
+) -> Counterexample | None:
+    """Calls `find` with new workers, saves the counterexample that it returns, and stops them."""
+    folder, example = record.folder / run_files.COUNTEREXAMPLE_FOLDER, None
+    # The verdict must be printed even if the disk is full, or the program has been deleted. The
+    # trials' path is short, because nodes may create Unix sockets, whose path length is limited.
+    with (
+        suppress(OSError),
+        closing(Workers(Path(tempfile.mkdtemp(prefix="trial-")), run_trial)) as workers,
+    ):
+        if example := find(workers):
+            shutil.rmtree(folder, ignore_errors=True)
+            with suppress(shutil.Error):  # it copies all else, but not a socket
+                shutil.copytree(example.folder, folder)
+            page.write(folder)
     return example
+
+
+def _finding(example: Counterexample, record: Record) -> Finding:
+    """Returns the reason why a run is invalid, with the ways in which the trial differs from it."""
+    trial, test = example.options, record.options
+    details: dict[str, Any] = {"output": example.description.partition("\n")[0]}
+    if record.valid is None:
+        details["case"] = "unknown"
+    if trial.node_count != test.node_count:
+        details["node_count"] = [trial.node_count, test.node_count]
+    if (trial.latency, trial.latency_dist) != (test.latency, test.latency_dist):
+        details["latency"] = [trial.latency, test.latency]
+        details["latency_dist"] = [trial.latency_dist, test.latency_dist]
+    return Finding("counterexample", details=details)
 
 
 def _can_search(record: Record) -> bool:

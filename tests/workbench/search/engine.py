@@ -4,6 +4,9 @@ To save time, a trial may take a shortcut: it may simulate nodes that are real i
 or give them less time to recover. If the shortcut could have caused the failure, the counterexample
 is *unconfirmed*. Every counterexample is rerun without shortcuts, which confirms or rejects it, and
 measures how reliably it reproduces.
+
+Trials run side by side, so they can disturb each other through a fixed file or port. A
+counterexample therefore fails a passing test only if it also fails alone (`Engine.rerun_alone`).
 """
 
 from __future__ import annotations
@@ -73,7 +76,10 @@ class Engine:
     def run(
         self, workers: Workers[Options, Outcome], seconds: float, is_skipped: Callable[[], bool]
     ) -> Counterexample | None:
-        """Searches until it has a minimal counterexample, time runs out, or `is_skipped()`."""
+        """Searches until it has a minimal counterexample, time runs out, or `is_skipped()`.
+
+        Returns the best counterexample. If no reruns have finished, that may be an unconfirmed one.
+        """
         deadline, throttle = time.monotonic() + seconds, Throttle()
         self._origins = workers.running.values()
         while time.monotonic() < deadline and not (is_skipped() or self._is_done()):
@@ -85,6 +91,26 @@ class Engine:
             for outcome, origin in workers.finished(timeout):
                 self._on_trial_done(outcome or "discarded", origin)
         return self._best or self._fallback()
+
+    def rerun_alone(
+        self,
+        example: Counterexample,
+        workers: Workers[Options, Outcome],
+        is_skipped: Callable[[], bool],
+    ) -> Counterexample | None:
+        """Reruns a counterexample on idle workers, up to RERUNS times or until `is_skipped()`.
+
+        Returns the first rerun that fails in the same way, if any.
+        """
+        for _ in range(RERUNS):
+            workers.submit(self._without_shortcuts(example.options), None)
+            while workers.running:
+                if is_skipped():
+                    return None
+                for rerun, _ in workers.finished(POLL_SECONDS):
+                    if isinstance(rerun, Counterexample) and rerun.failure.matches(example.failure):
+                        return rerun._replace(reproductions=example.reproductions or None)
+        return None
 
     def is_minimal(self) -> bool:
         """Whether no operation can be removed from the best counterexample."""
@@ -98,13 +124,10 @@ class Engine:
         return any(isinstance(each, Candidate) for each in [*self._rerun_queue, *self._origins])
 
     def _fallback(self) -> Counterexample | None:
-        """Returns the counterexample that is still being shrunk, or None if it is unconfirmed.
-
-        This is the result if the search ends before any counterexample has been rerun.
-        """
-        if not self._shrinker or self._is_unconfirmed(self._shrinker.example):
-            return None
-        example = self._shrinker.example
+        """Returns the counterexample that was being shrunk or rerun when the search ended."""
+        example = self._shrinker.example if self._shrinker else self._last_candidate
+        if not example or self.is_unconfirmed(example):
+            return example
         # A simulation is deterministic, so every rerun would have failed.
         return example._replace(reproductions=RERUNS if example.options.simulate else None)
 
@@ -189,7 +212,7 @@ class Engine:
             for rerun in candidate.reruns
             if isinstance(rerun, Counterexample) and rerun.failure.matches(example.failure)
         ]
-        confirmed = reproduced if self._is_unconfirmed(example) else [example, *reproduced]
+        confirmed = reproduced if self.is_unconfirmed(example) else [example, *reproduced]
         if not confirmed:
             self._reject(example)
             return
@@ -207,7 +230,7 @@ class Engine:
 
     # Evaluating counterexamples
 
-    def _is_unconfirmed(self, example: Counterexample) -> bool:
+    def is_unconfirmed(self, example: Counterexample) -> bool:
         """Whether a shortcut could have caused the failure."""
         was_simulated = example.options.simulate != self._original.simulate
         was_rushed = example.options.recovery != self._original.recovery

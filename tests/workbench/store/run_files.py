@@ -124,10 +124,14 @@ def write_run(record: Record) -> None:
     write(folder / "history.edn", "".join(f"{to_edn(op)}\n" for op in record.history))
     write(folder / "history.txt", "".join(f"{to_txt(op)}\n" for op in record.history))
     if wants_report():
-        metadata = {"options": record.options, **vars(record.metadata)}
-        write(folder / METADATA_FILE, json.dumps(metadata, default=_to_json))
+        write_metadata(record)
         if record.journal:
             write(folder / JOURNAL_FILE, "".join(map(_journal_line, record.journal.values())))
+
+
+def write_metadata(record: Record) -> None:
+    metadata = {"options": record.options, **vars(record.metadata)}
+    write(record.folder / METADATA_FILE, json.dumps(metadata, default=_to_json))
 
 
 def write_results(record: Record, results: Results) -> None:

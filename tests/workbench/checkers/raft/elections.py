@@ -88,6 +88,8 @@ class Elections:
         # How often each voter's vote arrived before the candidate acted as leader, by (term,
         # candidate). The count is 0 if a message only may have been such a vote.
         self._votes_received = defaultdict[tuple[int, str], Counter[str]](Counter)
+        # The (term, node) of each Opaque message that a node has sent or received.
+        self._opaque_terms = set[tuple[int, str]]()
 
     def on_send(self, message: Message) -> Iterator[Finding]:
         if isinstance(message, RequestVote):
@@ -100,6 +102,11 @@ class Elections:
                 yield from self._check_single_vote(message, message.dest)
         elif isinstance(message, AppendEntries):
             yield from self._check_single_leader(message)
+        elif isinstance(message, Opaque):
+            self._opaque_terms |= {
+                (message.fields["term"], message.src),
+                (message.fields["term"], message.dest),
+            }
 
     def on_receive(self, message: Message) -> None:
         if isinstance(message, Opaque) or (isinstance(message, VoteResult) and message.granted):
@@ -145,6 +152,20 @@ class Elections:
             yield violation("election-safety", leaders, proof, term=append.term, **details)
         elif first is append and (campaign := self.campaigns.get((append.term, append.src))):
             yield from self._check_majority(campaign, append)
+        elif first is append and self._needed_election(append.src, append.term):
+            yield violation(
+                "majority-vote", [append.src], [append], case="unelected", term=append.term
+            )
+
+    def _needed_election(self, leader: str, term: int) -> bool:
+        """Whether a node that sent no RequestVote in a term cannot be its rightful leader.
+
+        It can if it is the only voter, if it is the first leader and so may be fixed in advance, or
+        if it may have been elected by messages that the checker cannot interpret.
+        """
+        terms = [*self.first_appends, *(each for each, _ in self.campaigns)]
+        has_other_voters = bool(self.voters - {leader})
+        return has_other_voters and min(terms) < term and (term, leader) not in self._opaque_terms
 
     def _check_majority(self, campaign: RequestVote, append: AppendEntries) -> Iterator[Finding]:
         """A candidate becomes leader only with votes from a majority."""

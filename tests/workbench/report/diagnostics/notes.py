@@ -75,6 +75,14 @@ TEMPLATES: dict[Code, Template] = {
         "<\nRequest: {request}\nExpected reply (with example values): {expected}>",
         extra=_outcomes,
     ),
+    "counterexample": Template(
+        "The test itself passed, but the search found a counterexample",
+        "{output}",
+        "<That trial has --node-count {node_count[0]}, whereas the test has {node_count[1]}.\n>"
+        "<That trial has a latency of {latency[0]:g} ms ({latency_dist[0]}), whereas the test has "
+        "{latency[1]:g} ms ({latency_dist[1]}).>",
+        cases={"unknown": Template("The test found no anomaly, but the search did")},
+    ),
     "no-majority": Template(
         "No majority",
         "for {duration:seconds} of this {time_limit:g} s test, a partition ({kinds:and}) left no "

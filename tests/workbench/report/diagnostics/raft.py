@@ -73,6 +73,13 @@ TEMPLATES: dict[Code, Template] = {
         "Leader without a majority (Raft §5.2)",
         "{node} became leader of term {term} " + MINORITY,
         MAJORITY_HINT,
+        cases={
+            "unelected": case(
+                "{node} acted as leader in term {term}, in which it never requested votes",
+                "A node may lead only a term whose election it has won. A leader that sees a later "
+                "term, in a request or in a reply, becomes a follower (§5.1).",
+            )
+        },
     ),
     "leader-completeness": Template(
         "Leader Completeness violated (Raft §5.4)",

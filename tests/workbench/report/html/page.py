@@ -59,9 +59,10 @@ def write_record(
     title = f"{folder.parent.name} {run_files.start_time(folder.name)}"
     timeline = charts.Timeline(record, findings, start, end)
     counterexample = "\n".join(_counterexample(record))
-    explanation = "\n".join(_findings(record, findings, timeline))
+    of_test = [finding for finding in findings if finding != record.metadata.counterexample]
+    explanation = "\n".join(_findings(record, of_test, timeline))
     if counterexample and explanation:
-        reasons = (finding for finding in findings if finding.severity in ("cause", "reason"))
+        reasons = (finding for finding in of_test if finding.severity in ("cause", "reason"))
         problem = next((headline(finding, record) for finding in reasons), "valid")
         explanation = _collapsed(f"Original test: {problem}", explanation)
     sections = [*_statistics(record, timeline), *_overview(record, timeline)]
@@ -94,14 +95,14 @@ def document(title: str, body: str) -> str:
 
 def _header(record: Record, findings: Sequence[Finding], title: str) -> Iterator[str]:
     verdict, caveat = VERDICT_WORDS[record.valid], ""
-    if record.valid and (record.folder / run_files.COUNTEREXAMPLE_FOLDER).exists():
-        caveat = ", but a counterexample was found"
-    elif record.valid and (warnings := summary.count_warnings(findings)):
-        caveat = f", with {warnings}"
+    if record.valid and (caveats := summary.caveats(record, findings)):
+        caveat = f", with {caveats}"
     badge = tag("b", verdict + caveat, class_="unknown" if caveat else verdict)
     yield tag("h1", f"{badge} {escape(title)}")
     if command := run_files.recorded_command(record.folder):
         yield tag("p", tag("code", escape(command)))
+    if finding := record.metadata.counterexample:
+        yield tag("p", escape(render(finding, record)), class_="multiline")
 
 
 def _counterexample(record: Record) -> Iterator[str]:
@@ -109,7 +110,7 @@ def _counterexample(record: Record) -> Iterator[str]:
     trial = run_files.read_run(folder) if folder.exists() else None
     # Skip a counterexample that cannot be read, such as one from another workbench version.
     if trial and not trial.unreadable_files:
-        yield tag("h2", "Counterexample")
+        yield tag("h2", "Counterexample" if record.valid is False else "Unconfirmed counterexample")
         yield tag("p", escape(summary.describe_failure(trial)), class_="multiline")
         yield diagram.failure_diagram(trial)
         command = tag("code", escape(run_files.recorded_command(folder)))
