@@ -246,7 +246,10 @@ class Node:
         self._drained_handlers.append(handler)
 
     def request_turn(self) -> None:
-        """Asks for another turn soon after this one, in which a drained handler can continue."""
+        """Asks for another turn soon after this one, in which a drained handler can continue.
+
+        Such turns go on after stdin has closed, so do not use them to wait for a message.
+        """
         self._is_turn_requested = True
 
     def in_background(self, action: Action) -> None:

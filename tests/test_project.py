@@ -416,7 +416,7 @@ def test_usage(clone: Clone) -> None:
     assert clone.run("tset") == (255, "", error)
 
 
-@pytest.mark.parametrize("dash", ["EN DASH", "EM DASH", "MINUS SIGN"])
+@pytest.mark.parametrize("dash", ["EN DASH", "EM DASH", "MINUS SIGN", "SOFT HYPHEN"])
 @pytest.mark.parametrize("option", ["{}-nemesis", "{}nemesis", "-{}nemesis", "--time{}limit"])
 def test_a_typographic_dash_is_an_error(option: str, dash: str, clone: Clone) -> None:
     """The real Maelstrom would pass such an option to the nodes, and test them without it."""

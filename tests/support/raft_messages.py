@@ -195,7 +195,13 @@ VIOLATIONS: list[tuple[Code, dict[str, Any], list[Message]]] = [
     (
         "majority-vote",
         {"case": "unelected", "nodes": ["n1"], "term": 2},
-        [*FIRST_TERM, append("n1", 1, (1, 2)), ack("n2", "n1", 2, False), append("n1", 2, (1, 2))],
+        [
+            *FIRST_TERM,
+            ("n2", "n1", {"type": "pre_vote", "term": 2}),  # it elects nobody
+            append("n1", 1, (1, 2)),
+            ack("n2", "n1", 2, False),
+            append("n1", 2, (1, 2)),
+        ],
     ),
     (
         "election-restriction",

@@ -356,11 +356,12 @@ def test_a_counterexample_is_kept_if_time_runs_out_during_its_reruns(search: Sea
 
 
 @pytest.mark.parametrize(("misses", "is_confirmed"), [(RERUNS - 1, True), (RERUNS, False)])
-def test_a_counterexample_must_fail_alone_in_the_same_way_and_without_shortcuts(
+def test_a_counterexample_must_fail_alone_and_without_shortcuts(
     misses: int, is_confirmed: bool, tmp_path: Path
 ) -> None:
     original, example = replace(BROADCAST, simulate=False), fake_counterexample(3)
-    outcomes = scripted(*[fake_counterexample(3, STALE)] * misses, example)
+    passes: list[Outcome] = ["passed"] * misses
+    outcomes = scripted(*passes, fake_counterexample(3, STALE))
     pool = InlineWorkers(tmp_path, lambda trial, _: example if trial.simulate else outcomes())
     rerun = Engine(original, 0, None).rerun_alone(example, pool, is_skipped=lambda: False)
     assert bool(rerun) == is_confirmed

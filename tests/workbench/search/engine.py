@@ -100,7 +100,7 @@ class Engine:
     ) -> Counterexample | None:
         """Reruns a counterexample on idle workers, up to RERUNS times or until `is_skipped()`.
 
-        Returns the first rerun that fails in the same way, if any.
+        Returns the first rerun that fails, if any. One bug can show in several ways.
         """
         for _ in range(RERUNS):
             workers.submit(self._without_shortcuts(example.options), None)
@@ -108,7 +108,7 @@ class Engine:
                 if is_skipped():
                     return None
                 for rerun, _ in workers.finished(POLL_SECONDS):
-                    if isinstance(rerun, Counterexample) and rerun.failure.matches(example.failure):
+                    if isinstance(rerun, Counterexample):
                         return rerun._replace(reproductions=example.reproductions or None)
         return None
 

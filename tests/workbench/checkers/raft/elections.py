@@ -88,7 +88,7 @@ class Elections:
         # How often each voter's vote arrived before the candidate acted as leader, by (term,
         # candidate). The count is 0 if a message only may have been such a vote.
         self._votes_received = defaultdict[tuple[int, str], Counter[str]](Counter)
-        # The (term, node) of each Opaque message that a node has sent or received.
+        # The (term, node) of each Opaque message that may elect, for its sender and its receiver.
         self._opaque_terms = set[tuple[int, str]]()
 
     def on_send(self, message: Message) -> Iterator[Finding]:
@@ -102,7 +102,7 @@ class Elections:
                 yield from self._check_single_vote(message, message.dest)
         elif isinstance(message, AppendEntries):
             yield from self._check_single_leader(message)
-        elif isinstance(message, Opaque):
+        elif isinstance(message, Opaque) and message.may_elect:
             self._opaque_terms |= {
                 (message.fields["term"], message.src),
                 (message.fields["term"], message.dest),

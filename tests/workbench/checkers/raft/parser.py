@@ -216,7 +216,7 @@ def _classify(normalized: Sequence[Message]) -> list[Message]:
         message.request = requests.get((message.dest, str(envelope.in_reply_to)))
         cls = _class_of(message, shapes[name])
         if fields.get("pre_vote") or PRE_VOTE_TYPE.search(name):
-            cls = Opaque
+            cls, fields["pre_vote"] = Opaque, True
             pre_votes.add((message.src, message.dest))
         elif cls is VoteResult and not message.request and "pre_vote" not in fields:
             cls = Opaque if (message.dest, message.src) in pre_votes else cls
