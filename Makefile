@@ -45,7 +45,7 @@ expected: .venv/pytest  ## update the expected output of the seeded runs and the
 	UPDATE_EXPECTED=1 .venv/bin/python -m pytest $(PARALLEL) $(TOOL_TESTS) -k test_expected_output
 
 why:  ## generate pages that show what breaks without a safety rule of Raft
-	PYTHONPATH=.:tests:tests/nodes $(PYTHON) -m tools.why.pages
+	PYTHONPATH=.:tests $(PYTHON) -m learn.why.pages
 
 model:  ## check a model of raft.py exhaustively (requires Spin): make model ARGS='--nodes 3'
 	PYTHONPATH=.:tests $(PYTHON) -m tools.model.check $(ARGS)

@@ -23,6 +23,7 @@ import pytest
 
 from raft import Map
 from support import ROOT
+from support.raft_variants import variant
 from support.terminal import ENVIRONMENT, maelstrom, runnable
 from tools.world import World
 from workbench.cli.flags import EXTENSION_FLAGS
@@ -32,8 +33,8 @@ from workbench.cli.flags import EXTENSION_FLAGS
 FRONT_PAGE = (ROOT / "README.md").read_text()
 MANUAL = (ROOT / "tests" / "workbench" / "README.md").read_text()
 NODES = (ROOT / "tests" / "nodes" / "README.md").read_text()
-GUIDE = (ROOT / "tests" / "TUTORIAL.md").read_text()
-COMMAND = r"^    \./maelstrom (test|check) (.*)$"
+GUIDE = (ROOT / "tests" / "learn" / "README.md").read_text()
+COMMAND = r"^    \./maelstrom (test|conformance|check) (.*)$"
 FILE = r"[Ss]ave (?:this|it) as `([^`]+)`.*\n\n```\w+\n([^`]*)```"
 API_EXAMPLE = r"^\| [^|]* \| `((?:node|raise|body|print)\b[^`]*)` \|"
 BUG_FLAGS = ("--unreplicated", "no-retry")  # a command with one of these is expected to fail
@@ -47,7 +48,10 @@ def run(folder: Path, command: str) -> tuple[int, str]:
     args, dashes, node_args = command.partition(" -- ")
     if args.startswith("test"):
         seconds = 10 if "lin-kv" in args or node_args else 2  # a cas must succeed, or a bug show
+        seconds *= 3 if "kill" in args else 1
         args += f" --simulate --seed 1 --time-limit {seconds}"
+    elif args.startswith("conformance"):
+        args += " --simulate --seed 1"
     argv = [sys.executable, "maelstrom", *shlex.split(args + dashes + node_args)]
     done = subprocess.run(
         argv,
@@ -87,16 +91,23 @@ def test_the_commands_in_the_readmes_work(folder: Path) -> None:
 
 
 def test_the_commands_in_the_learners_guide_work(folder: Path) -> None:
-    """tutorial.py stands for what the learner writes after chapter 1."""
+    """simple_raft.py stands for what the learner writes after chapter 1."""
     first_chapter, later = GUIDE.split("## From Ruby to Python")
     ((name, text),) = re.findall(FILE, first_chapter)
-    tutorial = (ROOT / "tests" / "nodes" / "tutorial.py").read_text()
+    answer = (ROOT / "tests" / "learn" / "simple_raft.py").read_text()
     statuses = []
-    for program, part in (text, first_chapter), (tutorial, later):
+    for program, part in (text, first_chapter), (answer, later):
         runnable(folder / name, program)
         commands = re.findall(COMMAND, part, re.MULTILINE)
         statuses += [run(folder, " ".join(command))[0] for command in commands]
-    assert statuses == [0, 1, 2, 0, 0, 0, 0, 0]
+    assert statuses == [0, 1, 0, 2, *[0] * 9]
+
+
+def test_the_guides_code_for_saving_works(tmp_path: Path) -> None:
+    (code,) = re.findall(r"```python\nimport json, os\n\nclass Raft:\n([^`]*)```", GUIDE)
+    program = variant(tmp_path, {'\n\nif __name__ == "__main__":': f"\n{code}\nif True:"})
+    args = f"conformance --bin {program} --chapter 5 --simulate --seed 1"
+    assert maelstrom(tmp_path, *args.split())[0] == 0
 
 
 def test_the_links_between_the_pages_work() -> None:
@@ -379,6 +390,13 @@ def test_the_real_maelstrom_gets_the_concurrency_that_lin_kv_needs(clone: Clone)
     assert out == f"real {args}\n" and "--concurrency" not in stderr
 
 
+def test_conformance_always_runs_the_workbench(clone: Clone) -> None:
+    real = clone.put(clone.bin / "maelstrom", "real")
+    assert clone.run("conformance", "-h", MAELSTROM=str(real))[1].startswith(
+        "usage: maelstrom conf"
+    )
+
+
 def test_check_always_runs_the_workbench(clone: Clone) -> None:
     real = clone.put(clone.bin / "maelstrom", "real")
     status, out, stderr = clone.run("check", "nowhere", MAELSTROM=str(real))
@@ -455,6 +473,7 @@ runpy.run_path({str(clone.home / "maelstrom")!r}, run_name="__main__")
 
 LAYERS = [
     "cli",
+    "conformance",
     "search",
     "report",
     "explain",

@@ -7,7 +7,7 @@ PARTITIONS = "--nemesis partition --nemesis-interval 2"
 CORRECT = [  # workload, node, options
     ("echo", "echo.py", FIVE),
     ("lin-kv", "lin_kv_proxy.py", FIVE),
-    ("lin-kv", "tutorial.py", FIVE),
+    ("lin-kv", "../learn/simple_raft.py", FIVE),
     ("unique-ids", "unique_ids.py", FIVE),
     ("broadcast", "broadcast.py", FIVE),
     ("g-set", "g_set.py", FIVE),

@@ -1,4 +1,4 @@
-"""Runs each scenario in tools/why/rules.py, which must pass with its rule and fail without it."""
+"""Runs each scenario in learn/why/rules.py, which must pass with its rule and fail without it."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from types import ModuleType
 
 import pytest
 
+from learn.why import pages
+from learn.why.narration import Invariant
+from learn.why.rules import RULES, SafetyRule
+from learn.why.scenario import Scenario
 from support import ROOT
-from tools.why import pages
-from tools.why.narration import Invariant
-from tools.why.rules import RULES, SafetyRule
-from tools.why.scenario import Scenario
 
 CASES = {
     f"{rule.slug}-{program.__name__}": (rule, program) for rule in RULES for program in rule.mutants

@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 import pytest
 
 import raft
+from learn.why.rules import Mutant, load_copy
 from node import Message
 from tools.cluster import BaseCluster, role_of
 from tools.model.check import MUTANTS
-from tools.why.rules import Mutant, load_copy
 from tools.world import InProcessNode
 
 ELECTION_SAFETY, LEADER_COMPLETENESS = "Election Safety", "Leader Completeness"

@@ -20,6 +20,8 @@ from support import ROOT
 from support.anomalies import SKEW, WROTE_1, history, one_by_one
 from support.cases import BUGGY, CORRECT, PARTITIONS
 from support.diagnostics import examples, record_of
+from support.raft_variants import BUGS, variant
+from support.terminal import maelstrom
 from workbench.cli.main import main
 from workbench.model import edn
 from workbench.model.verdict import Verdict, get_in
@@ -29,13 +31,13 @@ from workbench.workloads import check_history
 
 EXPECTED = Path(__file__).parent / "testdata" / "expected"
 CASES = {
-    **{f"{workload}.{node[:-3]}": (workload, node, args) for workload, node, args in CORRECT},
+    **{f"{workload}.{Path(node).stem}": (workload, node, args) for workload, node, args in CORRECT},
     **{
-        f"{workload}.{node[:-3]}.partitions": (workload, node, f"{args} {PARTITIONS}")
+        f"{workload}.{Path(node).stem}.partitions": (workload, node, f"{args} {PARTITIONS}")
         for workload, node, args in CORRECT
     },
     **{
-        f"{workload}.{node[:-3]}.{bug}": (workload, node, f"{args} -- {bug}")
+        f"{workload}.{Path(node).stem}.{bug}": (workload, node, f"{args} -- {bug}")
         for workload, node, bug, args in BUGGY
     },
 }
@@ -77,6 +79,21 @@ def test_a_seeded_run_matches_its_recording(
             history_file.write_bytes(gzip.compress(events, mtime=0))
     assert events.splitlines() == gzip.decompress(history_file.read_bytes()).splitlines()
     assert text == text_file.read_text("utf-8")
+
+
+@pytest.mark.parametrize(
+    "bug", ["late-message-deletes-nothing", "match-index-is-reset", "vote-survives"]
+)
+def test_a_conformance_failure_matches_its_recording(bug: str, tmp_path: Path) -> None:
+    variant(tmp_path, BUGS[bug])
+    args = "conformance --bin variant.py --chapter 5 --simulate --seed 1"
+    status, out, _ = maelstrom(tmp_path, *args.split())
+    lines = (line for line in out.splitlines(keepends=True) if "tests finished" not in line)
+    text = without_times_and_paths("".join(lines)).replace(f"{tmp_path.resolve()}/", "")
+    file = EXPECTED / f"conformance.{bug}.txt"
+    if os.environ.get("UPDATE_EXPECTED"):
+        file.write_text(text, "utf-8")
+    assert (status, text) == (1, file.read_text("utf-8"))
 
 
 def test_diagnostics_match_their_recording() -> None:

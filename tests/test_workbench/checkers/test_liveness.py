@@ -146,10 +146,10 @@ def test_an_outage_does_not_hide_an_anomaly(tmp_path: Path) -> None:
     assert failure_of(run)
 
 
-def simulate_tutorial(folder: Path, rule: str, mutant: str, seconds: int) -> Record:
-    source = (ROOT / "tests/nodes/tutorial.py").read_text()
+def simulate_mutant(folder: Path, rule: str, mutant: str, seconds: int) -> Record:
+    source = (ROOT / "tests/learn/simple_raft.py").read_text()
     assert rule in source
-    program = runnable(folder / "tutorial.py", source.replace(rule, mutant))
+    program = runnable(folder / "mutant.py", source.replace(rule, mutant))
     return simulate(
         folder, program, f"-w lin-kv --node-count 3 --latency 100 --time-limit {seconds}"
     )
@@ -159,12 +159,12 @@ def simulate_tutorial(folder: Path, rule: str, mutant: str, seconds: int) -> Rec
     ("rule", "mutant", "case"),
     [
         ("self.node.random.uniform(1, 2)", "1", "split"),
-        ("theirs >= ours", "theirs > ours", "denied"),
-        ('votes.add(res["src"])', "pass", "granted"),
+        ("last_index) >= (", "last_index) > (", "denied"),
+        ("self.votes.add(peer)", "pass", "granted"),
     ],
 )
 def test_failed_elections_are_explained(rule: str, mutant: str, case: str, tmp_path: Path) -> None:
-    reported = findings(simulate_tutorial(tmp_path, rule, mutant, 15))
+    reported = findings(simulate_mutant(tmp_path, rule, mutant, 15))
     assert matches(reported[0], "elections-failed", case=case, first=1)
     assert "raft-unchecked" not in codes(reported)
     assert "read-index" not in find(reported, "raft-checked").details["checked"]
@@ -173,10 +173,11 @@ def test_failed_elections_are_explained(rule: str, mutant: str, case: str, tmp_p
 @pytest.mark.parametrize("faults", ["", "--nemesis loss --loss 1 --nemesis-interval 100"])
 def test_elections_that_stop_for_good_are_reported(faults: str, tmp_path: Path) -> None:
     """All nodes campaign at the same time, and never again. With the loss, none even replies."""
-    source = (ROOT / "tests/nodes/tutorial.py").read_text()
+    source = (ROOT / "tests/learn/simple_raft.py").read_text()
     source = source.replace("self.node.random.uniform(1, 2)", "1")
     program = runnable(
-        tmp_path / "tutorial.py", source.replace('!= "leader" and', '== "follower" and')
+        tmp_path / "mutant.py",
+        source.replace("elif self.node.now()", 'elif self.role == "follower" and self.node.now()'),
     )
     run = simulate(tmp_path, program, f"-w lin-kv --node-count 3 --latency 100 {faults}")
     stopped = find(findings(run), "elections-failed", case="stopped")
@@ -191,7 +192,7 @@ def test_a_partial_check_of_the_invariants_gives_its_reason(
     limit: str, value: int, case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(journal, limit, value)
-    run = simulate(tmp_path, ROOT / "tests/nodes/tutorial.py", "-w lin-kv --node-count 3")
+    run = simulate(tmp_path, ROOT / "tests/learn/simple_raft.py", "-w lin-kv --node-count 3")
     assert find(findings(run), "raft-checked", case=case).details["until"] < 30 * SECOND
 
 
@@ -216,7 +217,7 @@ node.on("echo", lambda msg: node.brpc({"type": "vote"}, lambda reply: None, 1))
 
 
 def test_a_stuck_commit_index_is_reported(tmp_path: Path) -> None:
-    run = simulate_tutorial(tmp_path, "index > self.commit_index", "self.commit_index < 2", 12)
+    run = simulate_mutant(tmp_path, "index > self.commit_index", "self.commit_index < 2", 12)
     find(findings(run), "commit-stalled", commit=2)
 
 

@@ -44,7 +44,7 @@ from workbench.model.journal import Envelope
 from workbench.model.record import Record
 from workbench.run.runner import check_run
 
-TUTORIAL = ROOT / "tests/nodes/tutorial.py"
+SIMPLE_RAFT = ROOT / "tests/learn/simple_raft.py"
 LIGHT_LOAD = "--rate 10 --time-limit 20"
 
 
@@ -87,7 +87,7 @@ def simulate_with_partitions(folder: Path, program: Path, load: str = LIGHT_LOAD
 
 
 def test_every_invariant_is_checked_in_every_dialect(tmp_path: Path) -> None:
-    run = simulate_with_partitions(tmp_path, TUTORIAL)
+    run = simulate_with_partitions(tmp_path, SIMPLE_RAFT)
     for name, dialect in DIALECTS.items():
         (note,) = check(translated(run, dialect))
         assert matches(note, "raft-checked", checked=[*get_args(RaftSafetyCode)]), name
@@ -100,9 +100,9 @@ def test_the_invariants_are_checked_for_raft_py(tmp_path: Path) -> None:
 
 
 def test_an_early_commit_is_found_in_every_dialect(tmp_path: Path) -> None:
-    source = TUTORIAL.read_text()
-    mutant = source.replace("index = median(", "index = max(")
-    program = runnable(tmp_path / "tutorial.py", mutant)
+    source = SIMPLE_RAFT.read_text()
+    mutant = source.replace("indexes[majority(len(indexes)) - 1]", "max(indexes)")
+    program = runnable(tmp_path / "mutant.py", mutant)
     run = simulate_with_partitions(tmp_path, program, "--rate 30 --time-limit 30")
     for name, dialect in DIALECTS.items():
         assert codes(warnings(check(translated(run, dialect)))) == ["commit-before-reply"], name

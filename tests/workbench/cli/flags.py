@@ -472,7 +472,7 @@ def _parser() -> Parser:
 
 def parse(argv: Sequence[str]) -> Options:
     """Parses the arguments of `./maelstrom test`. Exits with status 255 on a usage error."""
-    split = _end_of_flags(argv)
+    split = end_of_flags(argv)
     test_args, node_args = argv[:split], argv[split + 1 :]
     _show_workload_help(test_args)
     args, positionals = _parser().parse_known_args(test_args)
@@ -486,7 +486,7 @@ def parse(argv: Sequence[str]) -> Options:
         args.seed = secrets.randbits(32)
         command = add_flags(command, "--seed", str(args.seed))
     values = vars(args) | {
-        "bin": _executable(args.bin),
+        "bin": executable(args.bin, _parser()),
         "args": (*positionals, *node_args),  # as in maelstrom.core/add-args
         "nodes": () if args.node_count else nodes,
         "node_count": node_count,
@@ -504,7 +504,7 @@ def usage_error(message: str) -> NoReturn:
 
 def add_flags(command: Sequence[str], *flags: str) -> tuple[str, ...]:
     """Returns the command with `flags` inserted after its own flags, before any node arguments."""
-    split = _end_of_flags(command)
+    split = end_of_flags(command)
     return (*command[:split], *flags, *command[split:])
 
 
@@ -519,7 +519,8 @@ def first_extension(argv: list[str]) -> str:
     return ""
 
 
-def _end_of_flags(argv: Sequence[str]) -> int:
+def end_of_flags(argv: Sequence[str]) -> int:
+    """Returns the index of the "--" before the node's arguments, or else the length of `argv`."""
     return argv.index("--") if "--" in argv else len(argv)
 
 
@@ -551,7 +552,7 @@ def _check_simulation_flags(args: argparse.Namespace) -> None:
         usage_error("--constants requires --simulate")
 
 
-def _executable(text: str) -> Path:
+def executable(text: str, parser: Parser) -> Path:
     """Returns the absolute path of --bin, after checking that it is an executable file."""
     path = Path(text).resolve()
     if not path.is_file():
@@ -560,7 +561,7 @@ def _executable(text: str) -> Path:
         problem = f"is not executable (try chmod +x {text})"
     else:
         return path
-    usage_error(
+    parser.error(
         f"--bin {text} {problem}. --bin takes the path of one executable; to run a command such "
         "as `java -jar /path/to/node.jar`, wrap it in a shell script"
     )

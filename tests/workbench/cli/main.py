@@ -10,11 +10,17 @@ import sys
 import traceback
 from collections.abc import Sequence
 
-from workbench.cli import check, report, serve, test
+from workbench.cli import check, conformance, report, serve, test
 from workbench.cli.flags import CRASH_STATUS
 from workbench.clock import interruptible
 
-COMMANDS = {"test": test.main, "check": check.main, "report": report.main, "serve": serve.main}
+COMMANDS = {
+    "test": test.main,
+    "check": check.main,
+    "report": report.main,
+    "serve": serve.main,
+    "conformance": conformance.main,
+}
 INTERRUPTED_STATUS = 130  # the shell's convention for SIGINT
 
 

@@ -122,15 +122,20 @@ def launcher() -> str:
     return sys.argv[0] if Path(sys.argv[0]).name == "maelstrom" else "./maelstrom"
 
 
+def shown_path(path: Path) -> str:
+    """Returns a path for a printed command: relative, if it is under the working directory."""
+    relative = os.path.relpath(path)
+    return str(path) if relative.startswith("..") else relative
+
+
 def to_argv(options: Options) -> list[str]:
     """Returns the `./maelstrom test` arguments that reproduce these options, omitting defaults.
 
     The workload is always named.
     """
-    path = os.path.relpath(options.bin)
     # The two empty entries move -w and --bin to the front of the command line.
     values = {"workload": "", "bin": "", **vars(options)}
-    values["bin"] = options.bin if path.startswith("..") else path
+    values["bin"] = shown_path(options.bin)
     values["data_dirs"] = options.data_dirs and KILLING_FAULTS.isdisjoint(options.nemesis)
     values["constants"] = tuple(f"{name}={json.dumps(n)}" for name, n in options.constants)
     values["trial"] = options.trial and not options.schedule  # --operations implies it

@@ -126,7 +126,11 @@ def write_run(record: Record) -> None:
     if wants_report():
         write_metadata(record)
         if record.journal:
-            write(folder / JOURNAL_FILE, "".join(map(_journal_line, record.journal.values())))
+            write_journal(record)
+
+
+def write_journal(record: Record) -> None:
+    write(record.folder / JOURNAL_FILE, "".join(map(_journal_line, record.journal.values())))
 
 
 def write_metadata(record: Record) -> None:

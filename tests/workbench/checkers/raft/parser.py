@@ -167,6 +167,10 @@ def _standard_name(name: str) -> str | None:
     return next((key for key in patterns if re.fullmatch(patterns[key], _squash(name))), None)
 
 
+def is_pre_vote_field(name: str) -> bool:
+    return _standard_name(name) == "pre_vote"
+
+
 def _squash(name: str) -> str:
     return re.sub("[^a-z0-9]", "", name.lower())
 

@@ -17,10 +17,10 @@ from textwrap import dedent
 from types import ModuleType
 
 import raft
+from learn.why.narration import CAUSES, SNAPSHOT, Invariant, ScenarioStep, ServerView
+from learn.why.rules import GROUPS, RULES, SafetyRule
+from learn.why.scenario import Scenario
 from support import ROOT
-from tools.why.narration import CAUSES, SNAPSHOT, Invariant, ScenarioStep, ServerView
-from tools.why.rules import GROUPS, RULES, SafetyRule
-from tools.why.scenario import Scenario
 from workbench.report.diagnostics.template import joined
 from workbench.report.drawing import tag
 from workbench.report.html.page import document
@@ -37,8 +37,8 @@ INTRODUCTION = (
 )
 PROGRAMS_NOTE = (
     "Each page removes one rule from a working implementation, and runs the same scenario on the "
-    "original and on the mutant. It uses tutorial.py, a minimal Raft, where possible. Otherwise it "
-    "uses raft.py, which adds persistence, snapshots and faster reads."
+    "original and on the mutant. Some pages use simple_raft.py, a minimal Raft. The others "
+    "use raft.py, which adds snapshots, faster reads and more."
 )
 LEGEND = (
     "Click a step, then use the arrow keys. Each box is a log entry; a solid border means that the "
@@ -46,7 +46,7 @@ LEGEND = (
     "underlined cell has just changed."
 )
 DIFFERENCE_NOTE = "A yellow cell differs between the two runs."
-TUTORIAL_NOTE = "In tutorial.py, reads go through the log."
+SIMPLE_RAFT_NOTE = "In simple_raft.py, reads go through the log."
 RAFT_NOTE = (
     "In raft.py, reads bypass the log, and each leader begins its term with a no-op: an entry that "
     "changes nothing."
@@ -212,7 +212,7 @@ def render_rule(rule: SafetyRule) -> str:
     links = [tag("a", "All rules", href="index.html")]
     links += [f"Previous: {link(earlier)}" for earlier in RULES[:position][-1:]]
     links += [f"Next: {link(later)}" for later in RULES[position + 1 :][:1]]
-    notes = [LEGEND, DIFFERENCE_NOTE, RAFT_NOTE if rule.program is raft else TUTORIAL_NOTE]
+    notes = [LEGEND, DIFFERENCE_NOTE, RAFT_NOTE if rule.program is raft else SIMPLE_RAFT_NOTE]
     views = (view for step in mutant.steps for view in step.servers.values() if view)
     if any(entry.key == "y" for view in views for entry in view.log):
         notes.append(Y_NOTE)

@@ -13,9 +13,9 @@ from types import ModuleType
 from typing import NamedTuple
 
 import raft
-import tutorial
-from tools.why.narration import Invariant
-from tools.why.scenario import RaftScenario, ReadResult, Scenario
+from learn import simple_raft
+from learn.why.narration import Invariant
+from learn.why.scenario import RaftScenario, ReadResult, Scenario
 
 LOST_WRITE = ReadResult(value=None, acknowledged=1)
 REVERTED_WRITE = ReadResult(value=1, acknowledged=2)
@@ -99,7 +99,7 @@ def load_copy(program: ModuleType, mutant: Mutant | None) -> ModuleType:
 
 
 # Several scripts delay append_entries during an election. That holds back the no-op with which
-# raft.py begins a term, and has no effect on tutorial.py.
+# raft.py begins a term, and has no effect on simple_raft.py.
 
 ELECTIONS = [
     SafetyRule(
@@ -109,7 +109,7 @@ ELECTIONS = [
             first-come-first-served basis.""",
         source="Raft paper, section 5.2",
         mutants={
-            tutorial: Mutant('and self.voted_for in (None, body["candidate_id"])', ""),
+            simple_raft: Mutant('and self.voted_for in (None, request["candidate_id"])', ""),
             raft: Mutant("and self.voted_for in (None, candidate)", ""),
         },
         consequence="One server votes for two candidates, and both win the same term.",
@@ -130,7 +130,7 @@ ELECTIONS = [
             in the full cluster for the same term.""",
         source="Raft paper, section 5.2",
         mutants={
-            tutorial: Mutant("return count // 2 + 1", "return count // 2"),
+            simple_raft: Mutant("return node_count // 2 + 1", "return node_count // 2"),
             raft: Mutant("return node_count // 2 + 1", "return node_count // 2"),
         },
         consequence="Two servers that cannot reach each other both win the same term.",
@@ -153,7 +153,9 @@ ELECTIONS = [
             in the full cluster for the same term.""",
         source="Raft paper, section 5.2",
         mutants={
-            tutorial: Mutant('"candidate" or self.term != term', '"candidate"'),
+            simple_raft: Mutant(
+                'if request["term"] != self.term:  # ignore a vote', "if False:  # ignore a vote"
+            ),
             raft: Mutant("if self.role is role:", "if True:"),
         },
         consequence="A candidate wins with a stale vote from a server that now backs its rival.",
@@ -175,7 +177,7 @@ ELECTIONS = [
             reverts to follower state.""",
         source="Raft paper, section 5.1",
         mutants={
-            tutorial: Mutant("self.become_follower()  # even if it was the leader", ""),
+            simple_raft: Mutant("None\n            self.become_follower()", "None"),
             raft: Mutant('self.become_follower("saw a later term")', "pass"),
         },
         consequence="A deposed leader adopts its successor's term, which then has two leaders.",
@@ -197,8 +199,8 @@ REPLICATION = [
             its state machine and returns the result of that execution to the client.""",
         source="Raft paper, section 5.3",
         mutants={
-            tutorial: Mutant(
-                "self.last_applied < self.commit_index", "self.last_applied < self.last_log_index"
+            simple_raft: Mutant(
+                "self.last_applied < self.commit_index", "self.last_applied < self.last_index"
             ),
             raft: Mutant(
                 "self.last_applied < self.commit_index", "self.last_applied < self.log.last_index"
@@ -220,7 +222,7 @@ REPLICATION = [
         quote="If a server receives a request with a stale term number, it rejects the request.",
         source="Raft paper, section 5.1",
         mutants={
-            tutorial: Mutant('if body["term"] < self.term:', "if False:"),
+            simple_raft: Mutant('if request["term"] < self.term:', "if False:"),
             raft: Mutant(
                 'return {"success": False, "next_index": self.log.last_index + 1}', "pass"
             ),
@@ -242,7 +244,9 @@ REPLICATION = [
             then it refuses the new entries.""",
         source="Raft paper, section 5.3",
         mutants={
-            tutorial: Mutant(' or self.log[previous]["term"] != body["prev_log_term"]', ""),
+            simple_raft: Mutant(
+                'self.log[prev_index]["term"] != request["prev_log_term"]', "False"
+            ),
             raft: Mutant(
                 "not raft.matches_leader_at(request.prev_log_term, prev_index)",
                 "prev_index > raft.log.last_index",
@@ -254,7 +258,7 @@ REPLICATION = [
             index 1, term 2. Without the rule, n1 checks that it has an entry at index 1 but
             ignores the term, so it keeps y=1 there. n1 later becomes leader without x=1.""",
         instead="n1 rejects the message, because its entry at index 1 has term 1.",
-        rationale="n3 then backs up by one entry and sends x=1 as well.",
+        rationale="n3 then backs up, and sends x=1 as well.",
         script="""cut n1, write_y n1, write_y n1 2, elect n2, write n2, elect n3, write_y n3 3,
             heal, heartbeat n3, elect n1, read n1""",
         violates=Invariant.STATE_MACHINE_SAFETY,
@@ -266,7 +270,7 @@ REPLICATION = [
             delete the existing entry and all that follow it.""",
         source="Raft paper, figure 2",
         mutants={
-            tutorial: Mutant(' and self.log[index]["term"] != entry["term"]', ""),
+            simple_raft: Mutant(' and self.log[index]["term"] != entry["term"]', ""),
             raft: Mutant("not raft.matches_leader_at(entry.term, prev_index + offset + 1)", "True"),
         },
         consequence="A delayed message makes a follower delete a committed entry.",
@@ -314,7 +318,9 @@ LEADER_COMPLETENESS = [
             candidate.""",
         source="Raft paper, section 5.4.1",
         mutants={
-            tutorial: Mutant("and theirs >= ours", ""),
+            simple_raft: Mutant(
+                'and self.is_up_to_date(request["last_log_term"], request["last_log_index"])', ""
+            ),
             raft: Mutant("last >= max(self.log.last, self.vote_floor)", "True"),
         },
         consequence="A server that lacks a committed write becomes leader, and the write is lost.",
@@ -334,7 +340,10 @@ LEADER_COMPLETENESS = [
             longer is more up-to-date.""",
         source="Raft paper, section 5.4.1",
         mutants={
-            tutorial: Mutant("and theirs >= ours", "and theirs[1] >= ours[1]"),
+            simple_raft: Mutant(
+                '(last_term, last_index) >= (self.log[-1]["term"], self.last_index)',
+                "last_index >= self.last_index",
+            ),
             raft: Mutant(
                 "last >= max(self.log.last, self.vote_floor)",
                 "last.log_index >= self.log.last_index",
@@ -357,7 +366,7 @@ LEADER_COMPLETENESS = [
         quote="Raft never commits log entries from previous terms by counting replicas.",
         source="Raft paper, section 5.4.2",
         mutants={
-            tutorial: Mutant(' and self.log[index]["term"] == self.term', ""),
+            simple_raft: Mutant(" and is_from_this_term", ""),
             raft: Mutant(" and log[index].term == raft.term", ""),
         },
         consequence="A leader acknowledges an old entry, which a later leader then overwrites.",

@@ -6,7 +6,7 @@
 
 Messages are delivered instantly unless the script delays them. Election Safety and State Machine
 Safety are checked after every turn, and linearizability after every reply to a client. A violation
-is recorded as a step, and the run continues. `Scenario` runs tutorial.py; `RaftScenario` runs
+is recorded as a step, and the run continues. `Scenario` runs simple_raft.py; `RaftScenario` runs
 raft.py, and adds commands for crashes, snapshots and the passage of time.
 """
 
@@ -22,10 +22,8 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 import raft
-import tutorial
-from node import Body, Message
-from tools.cluster import BaseCluster, close_files, role_of, write
-from tools.why.narration import (
+from learn import simple_raft
+from learn.why.narration import (
     SNAPSHOT,
     EntryView,
     Invariant,
@@ -37,6 +35,8 @@ from tools.why.narration import (
     name_message,
     operation_of,
 )
+from node import Body, Message
+from tools.cluster import BaseCluster, close_files, role_of, write
 from tools.world import InProcessNode, World
 from workbench.checkers.linearizable import analyse
 from workbench.model.history import Op
@@ -58,11 +58,13 @@ class ReadResult(NamedTuple):
 class Scenario(BaseCluster[Any]):
     """Servers n1, n2, ..., and clients that write 1, 2, ... to x (key 1) and read it back.
 
-    `module` is tutorial.py or a mutant of it. If `elected` is set, n1 starts as leader of term 1.
-    No timers fire, so servers act only on commands and messages.
+    `module` is simple_raft.py or a mutant of it. If `elected` is set, n1 starts as leader of
+    term 1. No timers fire, so servers act only on commands and messages.
     """
 
-    def __init__(self, module: ModuleType = tutorial, size: int = 3, elected: bool = True) -> None:
+    def __init__(
+        self, module: ModuleType = simple_raft, size: int = 3, elected: bool = True
+    ) -> None:
         super().__init__([f"n{number}" for number in range(1, 1 + size)])
         self.module = module
         self.steps: list[ScenarioStep] = []
@@ -70,7 +72,6 @@ class Scenario(BaseCluster[Any]):
         self.delayed_types: Sequence[str] = ()
         self.delayed: list[Message] = []
         self.incoming: Body = {}  # the peer's message that a server is handling
-        self.replicated: dict[str, Any] = {}  # each leader's state when it last sent entries
         self.logs_at_crash: dict[str, Sequence[EntryView]] = {}
         self.false_acks: set[object] = set()  # mismatches already reported by _record_false_ack
 
@@ -176,7 +177,7 @@ class Scenario(BaseCluster[Any]):
     def campaign(self, node_id: str) -> None:
         """Makes a server start an election for its next term. A leader steps down first."""
         server = self.rafts[node_id]
-        if server.state == "leader":
+        if server.role == "leader":
             self.nodes[node_id].take_turn(server.become_follower)
         self.nodes[node_id].take_turn(server.become_candidate)
         self.deliver()
@@ -199,7 +200,8 @@ class Scenario(BaseCluster[Any]):
 
     def heartbeat(self, node_id: str) -> None:
         """Makes a leader send a round of heartbeats."""
-        self.nodes[node_id].take_turn(partial(self.rafts[node_id].replicate_log, force=True))
+        for peer in self.peers(node_id):
+            self.nodes[node_id].take_turn(self.rafts[node_id].send_entries, peer)
         self.deliver()
 
     def write(self, node_id: str) -> None:
@@ -262,11 +264,10 @@ class Scenario(BaseCluster[Any]):
         """Delivers all messages. Leaders also replicate new entries, as their timers would."""
         super().deliver()
         for node_id, server in self.rafts.items():
-            state = server.term, server.last_log_index, server.next_index.copy()
-            if server.state == "leader" and self.replicated.get(node_id) != state:
-                self.replicated[node_id] = state
-                self.nodes[node_id].take_turn(partial(server.replicate_log, force=False))
-                self.deliver()
+            if server.role == "leader":
+                self.nodes[node_id].take_turn(server.replicate)
+        if self.mail:
+            self.deliver()
 
     def step(self) -> None:
         self.incoming = self.mail[0]["body"]
@@ -352,7 +353,7 @@ class Scenario(BaseCluster[Any]):
     def _view(self, node_id: str) -> ServerView:
         server = self.rafts[node_id]
         return ServerView(
-            role=server.state,
+            role=server.role,
             term=server.term,
             vote=server.voted_for,
             leader=server.leader,
@@ -552,7 +553,7 @@ class RaftScenario(Scenario):
         return msg_id
 
     def deliver(self) -> None:
-        # Bypass Scenario.deliver: unlike tutorial.py, raft.py sends new entries without a timer.
+        # Bypass Scenario.deliver: unlike simple_raft.py, raft.py sends new entries without a timer.
         World.deliver(self)
 
     def sent(self, node: InProcessNode, message: Message) -> None:

@@ -65,7 +65,7 @@ def operation_of(command: str) -> Body:
 
 
 class EntryView(NamedTuple):
-    """A log entry of tutorial.py or raft.py, reduced to what the pages show."""
+    """A log entry of simple_raft.py or raft.py, reduced to what the pages show."""
 
     term: int
     type: str  # "write", "read", "no-op" or "snapshot"
@@ -74,9 +74,9 @@ class EntryView(NamedTuple):
 
     @classmethod
     def of(cls, entry: Any) -> EntryView:
-        """Converts a dict from tutorial.py, or an Entry from raft.py (possibly as JSON)."""
+        """Converts a dict from simple_raft.py, or an Entry from raft.py (possibly as JSON)."""
         if isinstance(entry, dict):
-            term, op = entry["term"], entry["request"]["body"]
+            term, op = entry["term"], entry["op"]
         else:
             term, op = entry[0], operation_of(entry[1])
         if op["type"] == "write":

@@ -1,0 +1,63 @@
+"""Each conformance test can fail, and no correct Raft fails one. All of these are simulated."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from learn import simple_raft
+from learn.why import rules as why
+from support.raft_variants import BUGS, CORRECT, Edits, variant
+from workbench.conformance.rules import RULES, Rule
+from workbench.conformance.runner import run_tests
+from workbench.model.options import Options
+
+# For each mutant of `make why`, the first test that it fails
+FIRST_FAILURES = {
+    "vote-once": "one-vote-in-a-term",
+    "majority-vote": "half-does-not-win",
+    "stale-vote": "late-vote-does-not-count",
+    "step-down": "later-leader-deposes",
+    "commit-before-reply": "half-does-not-commit",
+    "stale-term": "stale-leader-is-rejected",
+    "log-matching": "wrong-previous-term-is-rejected",
+    "no-truncation": "late-message-deletes-nothing",
+    "election-restriction": "shorter-log-is-refused",
+    "term-before-length": "earlier-last-term-is-refused",
+    "commit-current-term": "old-entry-is-not-committed-by-counting",
+}
+
+
+def problems(folder: Path, edits: Edits, rules: list[Rule] = RULES) -> dict[str, str]:
+    """Tests a variant of simple_raft.py. Returns the result of each test that did not pass."""
+    program = variant(folder, edits)
+    options = Options(
+        bin=program, node_count=1, concurrency=1, seed=1, simulate=True, data_dirs=True
+    )
+    outcomes = run_tests(rules, options, on_progress=lambda done: None)
+    return {rule.name: each.result for rule, each in outcomes.items() if each.result != "passed"}
+
+
+@pytest.mark.parametrize("name", CORRECT)
+def test_a_correct_raft_passes(name: str, tmp_path: Path) -> None:
+    assert problems(tmp_path, CORRECT[name]) == {}
+
+
+@pytest.mark.parametrize("rule", RULES, ids=[rule.name for rule in RULES])
+def test_each_test_catches_its_bug(rule: Rule, tmp_path: Path) -> None:
+    rules = [*(each for each in RULES[: RULES.index(rule)] if each.is_prerequisite), rule]
+    assert problems(tmp_path, BUGS[rule.name], rules) == {rule.name: "failed"}
+
+
+@pytest.mark.parametrize(
+    "rule", [rule for rule in why.RULES if simple_raft in rule.mutants], ids=lambda rule: rule.slug
+)
+def test_the_first_failure_of_a_mutant_names_its_rule(rule: why.SafetyRule, tmp_path: Path) -> None:
+    results = problems(tmp_path, dict([rule.mutants[simple_raft]]))
+    assert next(name for name in results if results[name] == "failed") == FIRST_FAILURES[rule.slug]
+
+
+def test_the_tests_are_in_the_order_of_their_chapters() -> None:
+    """A prerequisite comes first in its chapter, because the others wait for it."""
+    assert sorted(RULES, key=lambda rule: (rule.chapter, not rule.is_prerequisite)) == RULES

@@ -1,0 +1,181 @@
+"""`./maelstrom conformance`: tests a Raft rule by rule, and prints the first failure."""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+import shlex
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from difflib import get_close_matches
+from functools import partial
+from pathlib import Path
+from textwrap import fill
+from time import monotonic
+
+from workbench.cli import flags
+from workbench.conformance.peers import FIELDS, NODE
+from workbench.conformance.rules import CHAPTERS, RULES, Rule
+from workbench.conformance.runner import Outcome, Outcomes, run_tests
+from workbench.model.options import Options, launcher, shown_path
+from workbench.report.console import GREEN, RED, YELLOW, Console
+from workbench.store import run_files
+
+DESCRIPTION = """\
+Tests your Raft against the rules of the Raft paper, one rule at a time. Each test
+starts one node, and plays its peers and clients with the messages of Maelstrom's
+tutorial. The real Maelstrom has no such command. See tests/learn/README.md.
+
+    ./maelstrom conformance --bin my_raft.py --chapter 3
+
+The exit status is 0 if all tests passed, 1 if one failed, 2 if none failed but one
+could not decide, and 255 if the program could not be tested. Arguments after -- are
+passed to the node.
+"""
+DEFAULT_CHAPTER = 4  # the tutorial's last
+WIDTH = 100  # characters
+TUTORIAL_BUG = "The tutorial's own code has this bug too."
+NO_PROOF = """\
+That is no proof: one node cannot show a race or a missing fsync, and "never" means 1.5 s here.
+Test a whole cluster next."""
+
+
+def main(argv: list[str]) -> int:
+    """Runs the tests, prints their results, and returns the exit status."""
+    options, rules = _parse(argv)
+    console, next_report = Console(), monotonic()
+    count = "1 test" if len(rules) == 1 else f"{len(rules)} tests"
+    console.print(f"Running {count} on {options.bin}, --seed {options.seed}")
+    console.flush()
+
+    def on_progress(done: int) -> None:
+        nonlocal next_report
+        if monotonic() > next_report + console.progress_interval:
+            next_report = monotonic()
+            console.progress(f"{done} of {count} finished")
+
+    outcomes = run_tests(rules, options, on_progress)
+    console.progress("")
+    status = _report(console, rules, outcomes, options)
+    console.close()
+    return status
+
+
+def _parse(argv: list[str]) -> tuple[Options, list[Rule]]:
+    parser = flags.Parser(
+        prog="maelstrom conformance",
+        description=DESCRIPTION,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+    )
+    add = parser.add_argument
+    chapters = ", ".join(f"{number} {title}" for number, title in CHAPTERS.items())
+    add("--bin", required=True, metavar="FILE", help="the executable to test")
+    add(
+        "--chapter",
+        type=int,
+        choices=CHAPTERS,
+        default=DEFAULT_CHAPTER,
+        help=f"test this chapter and the earlier ones: {chapters} (default: %(default)s)",
+    )
+    add("--test", metavar="NAME", help="run only this test, after the few that it relies on")
+    add("--simulate", action="store_true", help="run a node built on node.py in virtual time")
+    add(
+        "--seed",
+        type=partial(flags.number, int),
+        default=secrets.randbits(32),
+        metavar="N",
+        help="with --simulate, the same seed gives the same run (default: chosen at random)",
+    )
+    split = flags.end_of_flags(argv)
+    args = parser.parse_args(argv[:split])
+    rules = [rule for rule in RULES if rule.chapter <= args.chapter]
+    if args.test:
+        by_name = {rule.name: rule for rule in RULES}
+        if not (only := by_name.get(args.test.replace("_", "-"))):
+            similar = ", ".join(get_close_matches(args.test, by_name, cutoff=0))
+            parser.error(f"there is no test named {args.test!r}; did you mean {similar}?")
+        earlier = RULES[: RULES.index(only)]
+        rules = [*(rule for rule in earlier if rule.is_prerequisite), only]
+    options = Options(
+        bin=flags.executable(args.bin, parser),
+        args=tuple(argv[split + 1 :]),
+        node_count=1,
+        concurrency=1,
+        seed=args.seed,
+        simulate=args.simulate,
+        data_dirs=True,
+    )
+    return options, rules
+
+
+def _report(console: Console, rules: Sequence[Rule], outcomes: Outcomes, options: Options) -> int:
+    """Prints the counts and the first failure, and returns the exit status."""
+    problems = [rule for rule, outcome in outcomes.items() if outcome.result != "passed"]
+    # A test may be undecided only because of the bug that fails another.
+    problems.sort(key=lambda rule: outcomes[rule].result == "undecided")
+    if problems and (first := outcomes[problems[0]]).result == "unsupported":
+        console.print(
+            "\n\n".join(filter(None, ["\nThis program cannot be tested.", *_unsupported(first)])),
+            RED,
+        )
+        return flags.CRASH_STATUS
+
+    console.print("\n".join(["", *_counts(rules, outcomes), ""]))
+    if not problems:
+        console.print("All tests passed.", GREEN)
+        console.print(NO_PROOF)
+        return 0
+    rule, *others = problems
+    if others:
+        console.print("One bug can fail several tests, so fix the first failure first. The others:")
+        console.print("".join(f"  {_summary(each, outcomes[each])}\n" for each in others))
+    is_failure = first.result != "undecided"
+    title = "First failure" if is_failure else "This test could not reach its rule"
+    console.print(f"{title}: {rule.name}\n", RED if is_failure else YELLOW)
+    console.print("\n\n".join(filter(None, _details(rule, first, options))))
+    return 1 if is_failure else 2
+
+
+def _counts(rules: Sequence[Rule], outcomes: Outcomes) -> Iterator[str]:
+    for chapter in sorted({rule.chapter for rule in rules}):
+        results = Counter(
+            outcomes[rule].result if rule in outcomes else "not run"
+            for rule in rules
+            if rule.chapter == chapter
+        )
+        rest = "".join(f", {results[r]} {r}" for r in ("undecided", "not run") if results[r])
+        yield f"Chapter {chapter}: {results['passed']} of {results.total()} passed{rest}"
+
+
+def _summary(rule: Rule, outcome: Outcome) -> str:
+    if outcome.result == "undecided":
+        return f"{rule.name} (undecided)"
+    return f"{rule.name}. {TUTORIAL_BUG}" if rule.is_tutorial_bug else rule.name
+
+
+def _details(rule: Rule, outcome: Outcome, options: Options) -> Iterator[str]:
+    """Yields the paragraphs that describe a test that did not pass."""
+    statement, *hints = rule.paragraphs
+    yield fill(f"{statement[:-1]} (section {rule.section})." if rule.section else statement, WIDTH)
+    yield outcome.transcript
+    yield outcome.text
+    if outcome.result == "failed":
+        yield fill(" ".join([*hints, *[TUTORIAL_BUG] * rule.is_tutorial_bug]), WIDTH)
+    command = [launcher(), "conformance", "--bin", shown_path(options.bin), "--test", rule.name]
+    command += ["--simulate", "--seed", str(options.seed)] if options.simulate else []
+    command += ["--", *options.args] if options.args else []
+    if outcome.files:
+        folder = run_files.create_folder("conformance")
+        for name, data in outcome.files.items():
+            (folder / name).write_bytes(data)
+        yield f"{NODE}'s log and all messages are in {folder.relative_to(Path.cwd())}."
+    yield f"To run only this test:\n{shlex.join(command)}"
+
+
+def _unsupported(outcome: Outcome) -> Iterator[str]:
+    yield outcome.transcript
+    yield outcome.text
+    if outcome.transcript:
+        shapes = (f"  {name}: {', '.join(fields)}" for name, fields in FIELDS.items())
+        yield "\n".join(["The tests need a Raft with the messages of the tutorial:", *shapes])

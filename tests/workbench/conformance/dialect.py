@@ -1,0 +1,96 @@
+"""What varies between correct implementations, as learned from the node under test."""
+
+from __future__ import annotations
+
+import json
+import re
+from base64 import b64decode
+from collections.abc import Iterator
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import dataclass, field
+from functools import reduce
+from operator import getitem
+from typing import Any, NamedTuple
+
+MIN_TIMEOUT, MAX_TIMEOUT = 0.15, 10.0  # seconds; the election timeouts that the tests allow for
+FIRST_VALUE = (
+    9001  # clients write 9001, 9002, ..., which no other field of an entry is likely to be
+)
+
+Path = tuple[str | int, ...]  # the keys that lead to a part of a JSON value
+
+
+class Position(NamedTuple):
+    """Where a log ends, in the node's own numbers."""
+
+    term: int
+    at: int
+
+
+class Sample(NamedTuple):
+    """An entry that the node made as leader. `at` is its index, counted from 1."""
+
+    entry: Any
+    term: int
+    at: int
+
+
+@dataclass
+class Dialect:
+    """Tests count indexes from 1, as the paper does. This class translates for the node."""
+
+    timeout: float | None = None  # seconds that the node once waited before it campaigned
+    # The end of an empty log, which may differ between the two kinds of request.
+    empty_in_votes: Position | None = None
+    empty_in_appends: Position | None = None
+    samples: list[Sample] = field(default_factory=list)  # of the first writes, in order
+
+    def make_entry(self, number: int, term: int, index: int) -> Any:
+        """Returns the entry of the nth write (from 0), as if it had this term and index."""
+        sample = self.samples[number]
+        entry = deepcopy(sample.entry)
+        for path in self._paths_of("term"):
+            _at(entry, path[:-1])[path[-1]] = term
+        for path in self._paths_of("at"):
+            _at(entry, path[:-1])[path[-1]] += index - sample.at
+        return entry
+
+    def term_of(self, entry: Any) -> int | None:
+        """Returns the term of one of the node's entries, if it is known where to find it."""
+        return next((n for path, n in _integers(entry) if path in self._paths_of("term")), None)
+
+    def _paths_of(self, name: str) -> list[Path]:
+        """Returns where all samples hold their "term", or their index ("at") from any origin."""
+        offsets = [0] if name == "term" else [-1, 0, 1]
+        candidates = [
+            {
+                (path, offset)
+                for path, n in _integers(sample.entry)
+                if (offset := n - getattr(sample, name)) in offsets
+            }
+            for sample in self.samples
+        ]
+        return [path for path, _ in set.intersection(*candidates)] if candidates else []
+
+
+def values_in(data: Any) -> list[int]:
+    """Returns the clients' values in an entry or a message, even inside JSON text or Base64."""
+    text = json.dumps(data)
+    for word in re.findall(r"[A-Za-z0-9+/]{16,}={0,2}", text):
+        with suppress(ValueError):
+            text += b64decode(word).decode()
+    numbers = map(int, re.findall(r"(?<![\w.-])(\d{4})(?:\.0)?(?![\w.-])", text))
+    return [number for number in numbers if FIRST_VALUE <= number < FIRST_VALUE + 100]
+
+
+def _integers(value: Any, path: Path = ()) -> Iterator[tuple[Path, int]]:
+    if type(value) is int and path:
+        yield path, value
+    elif isinstance(value, dict | list):
+        for key in value if isinstance(value, dict) else range(len(value)):
+            yield from _integers(value[key], (*path, key))
+
+
+def _at(value: Any, path: Path) -> Any:
+    return reduce(getitem, path, value)

@@ -1,0 +1,796 @@
+"""The rules of Raft, each as a test of one node. Section numbers refer to the Raft paper.
+
+The node under test is n1, and the test plays its peers n2, n3, ... and its clients. A test's
+docstring states its rule, and any further paragraph is a hint. `script.py` has the steps. A log is
+written as the terms of its entries: [100, 100, 200] has three. Terms are far apart, because n1 may
+start elections of its own in between.
+
+Each test belongs to the chapter of the tutorial after which its rule can be seen. The tests go from
+basic to subtle, because one bug can fail several, and only the first failure is shown in full.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+from workbench.conformance.peers import Stopped
+from workbench.conformance.script import NEVER, Script, given
+
+Test = Callable[[Script], Awaitable[None]]
+CHAPTERS = {2: "leader election", 3: "replication", 4: "committing", 5: "surviving a crash"}
+
+
+class Rule(NamedTuple):
+    """A rule of Raft, and its test."""
+
+    test: Test
+    chapter: int
+    section: str
+    nodes: int  # the size of the cluster, including n1
+    # The other tests of this chapter and the later ones run only if this one passes. They rely on
+    # its rule, or on what it learns about the node.
+    is_prerequisite: bool
+    is_tutorial_bug: bool  # whether the tutorial's own code breaks the rule
+
+    @property
+    def name(self) -> str:
+        return self.test.__name__.replace("_", "-")
+
+    @property
+    def paragraphs(self) -> list[str]:
+        """The rule, and then any hints."""
+        return [" ".join(text.split()) for text in str(inspect.getdoc(self.test)).split("\n\n")]
+
+
+RULES: list[Rule] = []
+
+
+def rule(
+    chapter: int,
+    section: str,
+    nodes: int = 3,
+    prerequisite: bool = False,
+    tutorial_bug: bool = False,
+) -> Callable[[Test], Test]:
+    """Adds a test to RULES."""
+
+    def add(test: Test) -> Test:
+        RULES.append(Rule(test, chapter, section, nodes, prerequisite, tutorial_bug))
+        return test
+
+    return add
+
+
+# Chapter 2: leader election. A leader sends nothing yet, so only candidates and voters can be seen.
+
+
+@rule(2, "5.2", prerequisite=True)
+async def first_candidate_gets_the_vote(n1: Script) -> None:
+    """A node adopts a candidate's later term, and votes for the first candidate of that term."""
+    await n1.votes_for("n2", term=100, log=[1, 1, 1], because="n1 has not voted in term 100")
+
+
+@rule(2, "", prerequisite=True)
+async def two_messages_at_once(n1: Script) -> None:
+    """If two messages arrive in one read from stdin, the node handles both.
+
+    Split the input at each newline, and keep an incomplete line for the next read.
+    """
+    replies = await asyncio.gather(n1.request_vote("n2", 100), n1.request_vote("n3", 100))
+    if not all(replies):
+        raise Stopped("failed", "Expected a reply to each of the two requests.")
+
+
+@rule(2, "5.2", prerequisite=True)
+async def follower_campaigns(n1: Script) -> None:
+    """A follower that hears from no leader starts a new term, and asks every peer for its vote."""
+    await n1.campaigns()
+
+
+@rule(2, "5.2", prerequisite=True)
+async def voter_campaigns(n1: Script) -> None:
+    """A node that has voted still starts an election, if no leader appears."""
+    with given():
+        await n1.votes_for("n2", term=100, log=[1, 1, 1])
+    await n1.campaigns()
+
+
+@rule(2, "5.4.1")
+async def equal_log_gets_the_vote(n1: Script) -> None:
+    """A candidate whose log equals the voter's is up to date, and gets the vote."""
+    await n1.votes_for("n2", term=100, because="both logs are empty")
+
+
+@rule(2, "5.2")
+async def one_vote_in_a_term(n1: Script) -> None:
+    """A node votes for only one candidate in each term."""
+    with given():
+        await n1.votes_for("n2", term=100)
+    await n1.refuses("n3", term=100, because="n1 has voted for n2 in term 100")
+
+
+@rule(2, "5.2")
+async def new_vote_in_a_new_term(n1: Script) -> None:
+    """A later term clears voted_for."""
+    with given():
+        await n1.votes_for("n2", term=100)
+    await n1.votes_for("n3", term=200, because="n1 has not voted in term 200")
+
+
+@rule(2, "5.2")
+async def candidate_votes_for_itself(n1: Script) -> None:
+    """A candidate votes for itself, so it has no vote left for a rival."""
+    with given():
+        await n1.campaigns()
+    await n1.refuses("n2", term=n1.term, because=f"n1 voted for itself in term {n1.term}")
+
+
+@rule(2, "5.1")
+async def stale_candidate_is_refused(n1: Script) -> None:
+    """A request_vote from an earlier term is refused, and the reply carries the current term."""
+    with given():
+        await n1.votes_for("n2", term=200)
+    await n1.refuses("n2", term=100, because="n1 is in term 200")
+
+
+@rule(2, "5.1")
+async def later_term_in_a_vote_reply(n1: Script) -> None:
+    """A candidate adopts a later term from a reply too, and then refuses earlier terms."""
+    with given():
+        campaign = await n1.campaigns()
+    n1.vote(campaign["n2"], granted=False, term=200)
+    await n1.pause()
+    await n1.refuses("n3", term=100, because="n2's reply has told n1 of term 200")
+
+
+@rule(2, "5.2", nodes=5)
+async def candidate_campaigns_again(n1: Script) -> None:
+    """A candidate whose election fails starts another, in a new term."""
+    with given():
+        await n1.campaigns()
+    await n1.campaigns()
+
+
+@rule(2, "5.2", nodes=5)
+async def timeouts_are_random(n1: Script) -> None:
+    """A node picks a new random timeout for each election, so that votes rarely split twice."""
+    waits: list[float] = []
+    with given():
+        last = (await n1.campaigns())["n2"]
+        while len(waits) < 3 or sum(waits) < 6:
+            previous, last = last, (await n1.campaigns())["n2"]
+            waits.append(last.time - previous.time)
+            if max(waits) > 1.02 * min(waits):
+                return
+    raise Stopped("failed", f"Expected different waits, but each took {waits[0]:.1f} s.")
+
+
+@rule(2, "5.2")
+async def granting_resets_the_timer(n1: Script) -> None:
+    """Granting a vote resets the election timer, which gives the candidate time to win."""
+    await n1.does_not_campaign_during(lambda: n1.request_vote("n2", term=n1.term + 100))
+
+
+@rule(2, "5.2")
+async def refusing_does_not_reset_the_timer(n1: Script) -> None:
+    """Refusing a vote does not reset the election timer."""
+    with given():
+        await n1.votes_for("n2", term=100)
+    await n1.campaigns_despite(lambda: n1.request_vote("n3", term=100))
+
+
+# Chapter 3: replication. First, what makes a candidate win.
+
+
+@rule(3, "5.2", nodes=5, prerequisite=True)
+async def majority_wins(n1: Script) -> None:
+    """A candidate with the votes of a majority, its own included, leads and sends heartbeats."""
+    await n1.wins(voters=["n2", "n3"])
+
+
+@rule(3, "5.3", nodes=5, prerequisite=True)
+async def leader_replicates(n1: Script) -> None:
+    """A leader appends each write to its log with its term, and sends it to every follower."""
+    with given():
+        await n1.votes_for("n2", term=7000, log=[1, 1, 1])  # such a term stands out in an entry
+    await n1.elect(voters=["n3", "n4", "n5"])
+    await n1.learn_entries()
+
+
+@rule(3, "5.2", nodes=4)
+async def half_does_not_win(n1: Script) -> None:
+    """A majority is more than half of all nodes."""
+    with given():
+        campaign = await n1.campaigns()
+    n1.vote(campaign["n2"])
+    await n1.does_not_lead("n1 has only two of four votes")
+
+
+@rule(3, "5.2")
+async def refusals_do_not_count(n1: Script) -> None:
+    """A candidate counts only the replies that grant it a vote."""
+    with given():
+        campaign = await n1.campaigns()
+    n1.vote(campaign["n2"], granted=False)
+    n1.vote(campaign["n3"], granted=False)
+    await n1.does_not_lead("both peers refused their votes")
+
+
+@rule(3, "5.2", nodes=5)
+async def voter_counts_once(n1: Script) -> None:
+    """A vote counts once, even if the network delivers it twice."""
+    with given():
+        campaign = await n1.campaigns()
+    n1.vote(campaign["n2"])
+    n1.vote(campaign["n2"])
+    await n1.does_not_lead("only n1 and n2 have voted for n1, of five nodes")
+
+
+@rule(3, "5.2")
+async def late_vote_does_not_count(n1: Script) -> None:
+    """A vote counts only in the term for which it was requested."""
+    with given():
+        first = await n1.campaigns()
+        await n1.campaigns()
+    n1.vote(first["n2"])
+    await n1.does_not_lead(f"n2's vote was not for term {n1.term}")
+
+
+@rule(3, "5.2", nodes=5)
+async def votes_do_not_carry_over(n1: Script) -> None:
+    """Each election starts without the votes of the one before."""
+    with given():
+        n1.vote((await n1.campaigns())["n2"])
+        n1.vote((await n1.campaigns())["n3"])
+    await n1.does_not_lead(f"only n1 and n3 have voted for n1 in term {n1.term}, of five nodes")
+
+
+@rule(3, "5.1")
+async def deposed_candidate_does_not_win(n1: Script) -> None:
+    """A candidate that sees a later term becomes a follower, and counts no more votes."""
+    with given():
+        campaign = await n1.campaigns()
+    n1.vote(campaign["n2"], granted=False, term=100)
+    await n1.pause()
+    n1.vote(campaign["n3"])
+    await n1.does_not_lead("n1's election ended when it saw term 100")
+
+
+# Following a leader
+
+
+@rule(3, "5.3")
+async def follower_appends(n1: Script) -> None:
+    """A follower adopts the leader's term, and appends entries that continue its log."""
+    await n1.accepts("n2", term=100, entries=[100, 100], because="they start an empty log")
+    await n1.accepts("n2", term=100, prev=[100, 100], entries=[100], because="they continue it")
+    await n1.has_log([100, 100, 100], because="n1 has accepted three entries")
+
+
+@rule(3, "5.1")
+async def stale_leader_is_rejected(n1: Script) -> None:
+    """An append_entries of an earlier term is rejected, and the reply has the current term."""
+    with given():
+        await n1.accepts("n2", term=200)
+    await n1.rejects("n3", term=100, entries=[100], because="n1 is in term 200")
+
+
+@rule(3, "5.3")
+async def gap_is_rejected(n1: Script) -> None:
+    """A follower rejects entries if it has no entry at prev_log_index."""
+    await n1.rejects("n2", term=100, prev=[100], entries=[100], because="n1's log is empty")
+
+
+@rule(3, "5.3", nodes=5)
+async def wrong_previous_term_is_rejected(n1: Script) -> None:
+    """A follower rejects entries if its entry at prev_log_index does not have prev_log_term."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    await n1.rejects("n3", term=200, prev=[200], entries=[200], because="n1's entry has term 100")
+
+
+@rule(3, "5.3", nodes=5)
+async def heartbeat_is_checked(n1: Script) -> None:
+    """A heartbeat is rejected too, if the entry before it does not match."""
+    await n1.rejects("n2", term=200, prev=[100], because="n1's log is empty")
+    with given():
+        await n1.accepts("n2", term=200, entries=[100])
+    await n1.rejects("n3", term=300, prev=[150], because="n1's entry has term 100")
+
+
+@rule(3, "5.3", nodes=5)
+async def conflict_truncates(n1: Script) -> None:
+    """If a new entry has another term than the follower's at its index, the follower deletes that
+    entry and all after it.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100, 100, 100])
+    await n1.accepts("n3", term=200, prev=[100], entries=[200], because="the first entry matches")
+    await n1.has_log([100, 200], because="n3's entry replaces the second and the third")
+
+
+@rule(3, "5.3", tutorial_bug=True)
+async def late_message_deletes_nothing(n1: Script) -> None:
+    """Only a conflict deletes entries. A late or repeated append_entries changes nothing.
+
+    The follower has acknowledged the later entries, so the leader may have committed them.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100, 100, 100])
+    await n1.accepts("n2", term=100, prev=[100], entries=[100], because="n1 has these entries")
+    await n1.accepts("n2", term=100, prev=[100], because="n1 has the previous entry")
+    await n1.has_log([100, 100, 100], because="the late messages conflict with no entry")
+
+
+@rule(3, "5.2")
+async def new_role_keeps_the_vote(n1: Script) -> None:
+    """Only a new term clears voted_for. Becoming a follower does not."""
+    with given():
+        await n1.campaigns()
+        await n1.accepts("n2", term=n1.term)
+    await n1.refuses("n3", term=n1.term, because=f"n1 voted for itself in term {n1.term}")
+
+
+@rule(3, "5.2")
+async def heartbeat_resets_the_timer(n1: Script) -> None:
+    """A follower starts no election while it hears from its leader."""
+    await n1.does_not_campaign_during(lambda: n1.append_entries("n2", term=100))
+
+
+@rule(3, "5.2")
+async def rejected_entries_reset_the_timer(n1: Script) -> None:
+    """Any message from the current leader resets the election timer, even one that is rejected."""
+    await n1.does_not_campaign_during(lambda: n1.append_entries("n2", term=100, prev=[50, 50]))
+
+
+@rule(3, "5.2")
+async def stale_leader_does_not_reset_the_timer(n1: Script) -> None:
+    """The leader of an earlier term does not reset the election timer."""
+    with given():
+        await n1.accepts("n2", term=200)
+    await n1.campaigns_despite(lambda: n1.append_entries("n3", term=100))
+
+
+# The election restriction: a leader must have every committed entry, so logs decide votes.
+
+
+async def give_log(n1: Script, log: list[int]) -> None:
+    """n2 replicates a log to n1, and then falls silent until n1 has no leader any more."""
+    with given():
+        await n1.accepts("n2", term=log[-1], entries=log)
+        await n1.campaigns()
+
+
+@rule(3, "5.4.1", nodes=5)
+async def shorter_log_is_refused(n1: Script) -> None:
+    """If two logs end in the same term, the longer one is more up to date."""
+    await give_log(n1, [100, 100])
+    await n1.refuses("n3", term=200, log=[100], because="n3's log is shorter than n1's")
+    await n1.votes_for("n4", term=200, log=[100, 100], because="n4's log equals n1's")
+    await n1.votes_for("n2", term=300, log=[100, 100, 100], because="n2's log is longer than n1's")
+
+
+@rule(3, "5.4.1", nodes=5)
+async def earlier_last_term_is_refused(n1: Script) -> None:
+    """A log that ends in an earlier term is less up to date, however long it is."""
+    await give_log(n1, [100, 200])
+    await n1.refuses("n3", term=300, log=[100, 100, 100], because="n1's log ends in term 200")
+
+
+@rule(3, "5.4.1", nodes=5)
+async def later_last_term_gets_the_vote(n1: Script) -> None:
+    """A log that ends in a later term is more up to date, however short it is."""
+    await give_log(n1, [100, 100, 100])
+    await n1.votes_for("n3", term=300, log=[100, 200], because="n1's log ends in term 100")
+
+
+@rule(3, "5.2", tutorial_bug=True)
+async def hopeless_candidate_does_not_reset_the_timer(n1: Script) -> None:
+    """A candidate that is refused does not reset the election timer, even with a later term.
+
+    Otherwise a node that cannot win keeps those that can from ever campaigning.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    await n1.campaigns_despite(lambda: n1.request_vote("n3", term=n1.term + 100))
+
+
+# Leading
+
+
+@rule(3, "5.2")
+async def leader_sends_heartbeats(n1: Script) -> None:
+    """A leader keeps sending to every follower, even if it has no new entries."""
+    await n1.elect()
+    for _ in range(3):
+        await asyncio.gather(n1.sends_to("n2"), n1.sends_to("n3"))
+
+
+@rule(3, "5.2", tutorial_bug=True)
+async def heartbeats_while_one_is_behind(n1: Script) -> None:
+    """While a leader resends entries to one follower, the others still get heartbeats."""
+    await n1.elect(followers=["n2"])
+    with given():
+        await n1.replicates(n1.write(), "n2")
+    for _ in range(3):
+        await n1.sends_to("n2")
+
+
+@rule(3, "5.3")
+async def leader_names_the_previous_entry(n1: Script) -> None:
+    """prev_log_index and prev_log_term name the leader's entry just before the ones it sends."""
+    with given():
+        await n1.accepts("n2", term=200, entries=[100, 200])
+    await n1.elect()
+    n1.write()
+    terms = {1: 100, 2: 200}
+    await n1.never(
+        lambda: (
+            append
+            for append in n1.appends
+            if append.prev_index
+            and append.body["prev_log_term"] != terms.get(append.prev_index, n1.term)
+        ),
+        "such prev_log_term",
+        f"n1's log has one entry of term 100, one of term 200, and then those of term {n1.term}",
+    )
+
+
+@rule(3, "5.3")
+async def leader_backs_up(n1: Script) -> None:
+    """After a rejection, a leader sends earlier entries, until the follower's log matches."""
+    with given():
+        await n1.accepts("n2", term=200, entries=[100, 200, 200])
+    n1.logs["n3"] = [100, 100, 100, 100]
+    await n1.elect()
+    await n1.replicates(n1.write(), "n2", "n3")
+
+
+@rule(3, "5.3", tutorial_bug=True)
+async def next_index_stays_in_range(n1: Script) -> None:
+    """Several rejections of the same entries move next_index back once, not once for each.
+
+    Compute it from the request that was rejected, and never let it pass the start of the log.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    await n1.elect(followers=["n2"])
+    write = n1.write()
+    await n1.wait(lambda: len(n1.unanswered) >= 4, NEVER)
+    n1.answers = lambda append: True
+    n1.release("n3")
+    await n1.replicates(write, "n3")
+
+
+@rule(3, "5.3")
+async def lost_entries_are_resent(n1: Script) -> None:
+    """A leader retries until the follower has the entries, however many messages were lost."""
+    await n1.elect(followers=["n2"])
+    for _ in range(16):
+        write = n1.write()
+        await n1.pause(0.25)
+    n1.answers = lambda append: True
+    await n1.replicates(write, "n3")
+
+
+@rule(3, "5.1")
+async def later_leader_deposes(n1: Script) -> None:
+    """A leader that sees a later term in a request becomes a follower."""
+    await n1.elect()
+    await n1.accepts("n2", term=100, because="n2 leads a later term")
+    await n1.has_stepped_down("n2 is the leader of term 100")
+
+
+@rule(3, "5.1")
+async def later_term_in_a_reply_deposes(n1: Script) -> None:
+    """A leader that sees a later term in a reply becomes a follower."""
+    await n1.elect(followers=["n3"])
+    with given():
+        append = await n1.sends_to("n2")
+    n1.reply(append, term=100, success=False)
+    n1.term = 100
+    await n1.has_stepped_down("n2's reply has told n1 of term 100, which n1 has not won")
+
+
+async def lead_and_lose(n1: Script, acknowledged_by: list[str]) -> None:
+    """n1 leads, and sends two writes to n2. Then n3 leads term 100, and replaces them with one."""
+    await n1.elect()
+    writes = [n1.write(reaching=acknowledged_by) for _ in range(2)]
+    with given():
+        for write in writes:
+            await (n1.replicates(write, "n2") if acknowledged_by else n1.passes_on(write))
+        await n1.pause()
+        await n1.accepts("n3", term=100, entries=[100])
+
+
+@rule(3, "5.3", nodes=5)
+async def next_index_is_reset(n1: Script) -> None:
+    """Each time a node becomes leader, next_index starts at the end of its log."""
+    await lead_and_lose(n1, acknowledged_by=["n2"])
+    await n1.wins()
+    await n1.replicates(n1.write(), "n2")
+
+
+# Chapter 4: committing. An entry is committed once no later leader can lack it.
+
+
+@rule(4, "5.3", nodes=5)
+async def majority_commits(n1: Script) -> None:
+    """Once a majority has an entry, the leader commits it, applies it, and replies."""
+    await n1.elect(followers=["n2", "n3"])
+    await n1.succeeds(write := n1.write(), because="three of five nodes have the entry")
+    await n1.reads(write.value, because="that write has succeeded")
+
+
+@rule(4, "5.3", nodes=4)
+async def half_does_not_commit(n1: Script) -> None:
+    """A leader applies an entry and replies only once more than half of all nodes have it."""
+    await n1.elect()
+    await n1.does_not_succeed(n1.write(reaching=["n2"]), "only two of four nodes have the entry")
+
+
+@rule(4, "5.3")
+async def leader_announces_the_commit(n1: Script) -> None:
+    """A leader sends its commit index to the followers, so that they can apply entries too."""
+    await n1.elect()
+    with given():
+        index = await n1.replicates(n1.write(), "n2", "n3")
+    what = "an append_entries whose leader_commit covers the write"
+    await n1.expect(lambda: any(append.commit_index >= index for append in n1.appends), what)
+
+
+@rule(4, "5.3")
+async def entries_apply_once_and_in_order(n1: Script) -> None:
+    """A node applies each committed entry once, in the order of the log."""
+    await n1.elect()
+    requests = [n1.write(reaching=[])]
+    for _ in range(2):
+        await n1.pause()
+        requests.append(n1.cas(after=requests[-1]))
+    await n1.pause()
+    n1.answers = lambda append: True  # one reply may now commit all three
+    n1.release("n2")
+    await n1.reads(requests[-1].value, because="each cas continues from the request before it")
+    for request in requests:
+        await n1.succeeds(request, because="it was applied after the request before it, and once")
+
+
+@rule(4, "5.3", nodes=5)
+async def follower_counts_once(n1: Script) -> None:
+    """A follower counts once toward a majority, however often it acknowledges an entry."""
+    await n1.elect()
+    with given():
+        await n1.replicates(write := n1.write(reaching=["n2"]), "n2")
+    n1.answer(next(append for append in n1.accepted if append.index_of(write)))
+    await n1.does_not_succeed(write, "only n1 and n2 have the entry, of five nodes")
+
+
+@rule(4, "5.3")
+async def reply_covers_only_its_request(n1: Script) -> None:
+    """A reply acknowledges the entries that its request carried, and none that came later.
+
+    Set match_index from the request's prev_log_index and entries, not from the log's length.
+    """
+    await n1.elect(followers=[])
+    write = n1.write()
+    await n1.passes_on(write)
+    n1.answers = lambda append: not append.index_of(write)
+    n1.release("n2", "n3")
+    await n1.does_not_succeed(write, "no follower has acknowledged the entry")
+
+
+@rule(4, "5.3")
+async def rejection_acknowledges_nothing(n1: Script) -> None:
+    """A reply with success=false does not move match_index."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    await n1.elect(followers=[])
+    n1.answers = lambda append: append.dest == "n3" and not n1.matches(append)
+    await n1.does_not_succeed(n1.write(), "n3 has only rejected entries, and n2 is silent")
+
+
+@rule(4, "5.3", nodes=5)
+async def match_index_is_reset(n1: Script) -> None:
+    """Each time a node becomes leader, match_index starts at zero."""
+    await lead_and_lose(n1, acknowledged_by=["n2"])
+    await n1.elect(followers=["n3"])
+    await n1.does_not_succeed(n1.write(), "n2 has acknowledged nothing in this term")
+
+
+@rule(4, "5.1", nodes=5)
+async def late_reply_acknowledges_nothing(n1: Script) -> None:
+    """A leader ignores the reply to a request that it sent in an earlier term."""
+    await lead_and_lose(n1, acknowledged_by=[])
+    first_term = n1.appends[0].term
+    await n1.elect(followers=["n3"])
+    write = n1.write()
+    await n1.pause()
+    n1.answers = lambda append: append.dest == "n3" or append.term == first_term
+    n1.release("n2")
+    await n1.does_not_succeed(write, f"n2 acknowledged the entries of term {first_term}, not this")
+
+
+@rule(4, "5.4.2", nodes=5)
+async def old_entry_is_not_committed_by_counting(n1: Script) -> None:
+    """A majority commits an entry only if it is from the leader's own term (figure 8).
+
+    A later leader could still replace an older entry. It is committed along with a newer one.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    await n1.elect(followers=[])
+    n1.answers = lambda append: append.dest in ("n2", "n3") and append.last_index <= 1
+    n1.release("n2", "n3")
+    await n1.wait(lambda: n1.logs["n3"], NEVER)
+    await n1.pause()
+    n1.write()  # makes n1 send its commit index soon
+    await n1.never(
+        lambda: (append for append in n1.appends if append.commit_index >= 1),
+        "leader_commit that covers the entry of term 100",
+        f"no follower has an entry of term {n1.term}",
+    )
+
+
+@rule(4, "8")
+async def new_leader_applies_old_entries(n1: Script) -> None:
+    """A new leader applies the entries of earlier leaders before it serves a read."""
+    with given():
+        (value,) = await n1.accepts("n2", term=100, entries=[100])
+    await n1.elect(followers=[])
+    n1.answers = lambda append: append.dest == "n3"  # n3 lacks the entry
+    n1.release("n3")
+    await n1.reads(value, because="n2 may have committed that write, and replied to its client")
+
+
+@rule(4, "5.3", nodes=5)
+async def follower_applies_only_committed_entries(n1: Script) -> None:
+    """A follower applies an entry only once the leader has said that it is committed."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+        await n1.pause()
+        (value,) = await n1.accepts("n3", term=200, entries=[200], commit=1)
+    await n1.elect()
+    await n1.reads(value, because="the entry of term 100 was replaced, and never committed")
+
+
+@rule(4, "5.3", nodes=5)
+async def follower_commits_only_what_matches(n1: Script) -> None:
+    """A follower commits no further than the end of the leader's message.
+
+    Its entries beyond that may differ from the leader's.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100, 100])
+        await n1.accepts("n3", term=200, prev=[100], commit=2)
+        await n1.pause()
+        (value,) = await n1.accepts("n3", term=200, prev=[100], entries=[200], commit=2)
+    await n1.elect()
+    await n1.reads(value, because="n3 committed its own second entry, and not the one of term 100")
+
+
+@rule(4, "8", nodes=5)
+async def replaced_write_does_not_succeed(n1: Script) -> None:
+    """If another leader's entry replaces a write, its client gets no write_ok."""
+    await n1.elect()
+    await n1.passes_on(write := n1.write(reaching=[]))
+    with given():
+        await n1.accepts("n2", term=100, entries=[100, 100], commit=2)
+    await n1.does_not_succeed(write, "n2's entries have replaced it")
+
+
+@rule(4, "8", nodes=5)
+async def pending_write_does_not_fail(n1: Script) -> None:
+    """A deposed leader does not report that a write has failed: a later leader may commit it."""
+    await n1.elect()
+    with given():
+        await n1.replicates(write := n1.write(reaching=["n2"]), "n2")
+        await n1.append_entries("n2", term=100, prev=n1.logs["n2"])
+    await n1.does_not_fail(write, "n2 has the entry, and is the new leader")
+
+
+@rule(4, "8")
+async def forwarded_write_does_not_fail(n1: Script) -> None:
+    """A follower that has forwarded a write does not report that it has failed."""
+    with given():
+        await n1.accepts("n2", term=100)
+    if await n1.passes_on(write := n1.write()):
+        await n1.does_not_fail(write, "n2 may have received the write, even if it does not reply")
+
+
+@rule(4, "8")
+async def follower_serves_no_read(n1: Script) -> None:
+    """A follower does not answer a read from its own state, which may be out of date."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100], commit=1)
+    await n1.does_not_succeed(n1.read(), "n2 may have committed later writes")
+
+
+@rule(4, "8")
+async def isolated_leader_serves_no_read(n1: Script) -> None:
+    """A leader answers a read only after a majority has replied to it again.
+
+    Put reads in the log, like writes. A lease would rely on clocks, and fails this test.
+    """
+    await n1.elect()
+    with given():
+        await n1.succeeds(n1.write(), because="all nodes have the entry")
+    n1.answers = lambda append: False
+    await n1.pause()
+    await n1.does_not_succeed(n1.read(), "the others may have elected a leader that n1 cannot hear")
+
+
+# Chapter 5: surviving a crash. A node saves its state in $MAELSTROM_DATA_DIR before it replies.
+
+
+@rule(5, "5.1")
+async def term_survives(n1: Script) -> None:
+    """A node saves its term before it sends any message with that term."""
+    with given():
+        await n1.accepts("n2", term=200)
+    await n1.restart()
+    await n1.rejects("n3", term=100, because="n1 was in term 200 before it was killed")
+
+
+@rule(5, "5.2")
+async def vote_survives(n1: Script) -> None:
+    """A node saves its vote before it replies to the candidate."""
+    with given():
+        await n1.votes_for("n2", term=100)
+    await n1.restart()
+    await n1.refuses("n3", term=100, because="n1 voted for n2 before it was killed")
+
+
+@rule(5, "5.2")
+async def own_vote_survives(n1: Script) -> None:
+    """A candidate saves its new term, and its vote for itself, before it requests votes."""
+    with given():
+        await n1.campaigns()
+    await n1.restart()
+    await n1.refuses("n2", term=n1.term, because="n1 voted for itself before it was killed")
+
+
+@rule(5, "5.3")
+async def entries_survive(n1: Script) -> None:
+    """A follower saves entries before it acknowledges them."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+        await n1.accepts("n2", term=100, prev=[100], entries=[100])
+    await n1.restart()
+    await n1.has_log([100, 100], because="n1 acknowledged two entries before it was killed")
+
+
+@rule(5, "5.3", nodes=5)
+async def deletion_survives(n1: Script) -> None:
+    """Entries that a follower has deleted or replaced stay that way after a restart."""
+    with given():
+        await n1.accepts("n2", term=200, entries=[100, 100, 100])
+        await n1.accepts("n3", term=300)  # so that the next message changes only the log
+        await n1.accepts("n3", term=300, prev=[100], entries=[150])
+    await n1.restart()
+    await n1.has_log([100, 150], because="n3's entry replaced the second and the third")
+
+
+@rule(5, "5.3")
+async def leaders_entries_survive(n1: Script) -> None:
+    """A leader saves its own entries before it counts them toward a majority."""
+    await n1.elect(followers=["n2"])
+    with given():
+        await n1.succeeds(write := n1.write(), because="two of three nodes have the entry")
+    await n1.restart()
+    await n1.elect(voters=["n3"], followers=["n3"])
+    await n1.reads(write.value, because="that write succeeded before n1 was killed")
+
+
+@rule(5, "8")
+async def retry_is_applied_once(n1: Script) -> None:
+    """A request that arrives twice, with the same client and msg_id, is applied once."""
+    await n1.elect()
+    with given():
+        await n1.succeeds(first := n1.write(), because="all nodes have the entry")
+        await n1.succeeds(second := n1.write(), because="all nodes have the entry")
+    n1.send(first.client, first.body)
+    await n1.wait(lambda: len(n1.replies_to(first)) > 1, NEVER)
+    await n1.reads(second.value, because=f"the write of {first.value} was only a retry")

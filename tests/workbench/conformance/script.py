@@ -1,0 +1,432 @@
+"""The steps that a conformance test is written in.
+
+A step such as `await n1.refuses("n3", term=100)` sends the node what it needs to, and fails the
+test unless the node does what the step's name says. A log is a list of its entries' terms.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+from workbench.clock import now
+from workbench.conformance.dialect import (
+    FIRST_VALUE,
+    MAX_TIMEOUT,
+    MIN_TIMEOUT,
+    Dialect,
+    Position,
+    Sample,
+    values_in,
+)
+from workbench.conformance.peers import NODE, Append, Peers, Request, Sent, Stopped
+from workbench.model.protocol import ERRORS, NOT_SUPPORTED, Body
+from workbench.model.record import Record
+
+# In seconds
+NEVER = 1.5  # how long to watch for what must not happen
+PAUSE = 0.05  # lets a node with a thread for each message finish with one before the next
+MIN_PATIENCE = 6.0  # how long to wait for what must happen
+
+SAMPLE_COUNT = 6  # the most entries that one test may send
+KEY, FIRST_MSG_ID = 1, 500  # a msg_id must not look like an index
+NOT_FOUND = 20
+
+Log = Sequence[int]
+Campaign = dict[str, Sent]  # a request_vote for each peer
+Found = TypeVar("Found")
+
+
+@contextmanager
+def given() -> Iterator[None]:
+    """Marks steps that only prepare a test. If one fails, the test cannot decide its own rule."""
+    try:
+        yield
+    except Stopped as stop:
+        if stop.problem == "failed":
+            stop.problem = "undecided"
+        raise
+
+
+class Script(Peers):
+    """The node n1, as a test sees it."""
+
+    def __init__(self, record: Record, dialect: Dialect) -> None:
+        super().__init__(record, dialect)
+        self.term = 0  # the latest that the script has sent, or has waited for
+        self._may_ignore_votes = False  # as a node may while it has a leader (section 6)
+        self._entry_numbers: dict[Position, int] = {}  # which sample each entry is made from
+        self._first_request = len(dialect.samples)  # the clients before it made those samples
+
+    # Waiting
+
+    @property
+    def patience(self) -> float:
+        """Seconds in which a node does anything, including an election that is due."""
+        return max(MIN_PATIENCE, 2.2 * (self.dialect.timeout or 0))
+
+    async def expect(
+        self, find: Callable[[], Found | None], what: str, seconds: float = 0
+    ) -> Found:
+        """Waits until find() returns something."""
+        seconds = seconds or self.patience
+        if not (found := await self.wait(find, seconds)):
+            raise Stopped("failed", f"Expected {what}, but waited {seconds:.0f} s in vain.")
+        return found
+
+    async def never(self, find: Callable[[], Iterable[Sent]], what: str, because: str) -> None:
+        """Fails if find() yields a message before the node's next campaign, or within NEVER."""
+        await self.wait(lambda: any(find()) or self.unexpected_campaign(), NEVER)
+        for culprit in find():
+            raise Stopped("failed", f"Expected no {what}: {because}.", culprit)
+
+    async def pause(self, seconds: float = PAUSE) -> None:
+        await asyncio.sleep(seconds)
+
+    def unexpected_campaign(self) -> Sent | None:
+        """Returns the latest request_vote, if it has a term that the script does not know of."""
+        return next((sent for sent in self._vote_requests()[::-1] if sent.term > self.term), None)
+
+    def _vote_requests(self) -> list[Sent]:
+        return [sent for sent in self.sent if sent.body.get("type") == "request_vote"]
+
+    async def restart(self) -> None:
+        await self.cluster.kill(NODE)
+        await self.cluster.start_node(NODE)
+        self._may_ignore_votes = False
+
+    # A peer as a candidate
+
+    async def votes_for(self, candidate: str, term: int, log: Log = (), because: str = "") -> None:
+        reply = await self.request_vote(candidate, term, log)
+        self._check(reply, because, vote_granted=True)
+
+    async def refuses(self, candidate: str, term: int, log: Log = (), *, because: str) -> None:
+        reply = await self.request_vote(candidate, term, log)
+        if not self._may_ignore_votes or (reply and reply.body["vote_granted"]):
+            self._check(reply, because, vote_granted=False)
+
+    async def request_vote(self, candidate: str, term: int, log: Log = ()) -> Sent | None:
+        """Asks for the node's vote. Returns the reply, or None if it ignores the request."""
+        last = _end(log, self.dialect.empty_in_votes)
+        body = {"type": "request_vote", "term": term, "candidate_id": candidate}
+        body |= {"last_log_index": last.at, "last_log_term": last.term}
+        return await self._ask(candidate, body, NEVER if self._may_ignore_votes else self.patience)
+
+    # A peer as the leader
+
+    async def accepts(
+        self,
+        leader: str,
+        term: int,
+        prev: Log = (),
+        entries: Log = (),
+        commit: int = 0,
+        because: str = "",
+    ) -> list[int]:
+        """The node accepts `entries` after the log `prev`. Returns the values that they write."""
+        reply = await self.append_entries(leader, term, prev, entries, commit)
+        self._check(reply, because, success=True)
+        self.logs[leader] = [*prev, *entries]
+        return [FIRST_VALUE + number for number in self._numbers(prev, entries)]
+
+    async def rejects(
+        self, leader: str, term: int, prev: Log = (), entries: Log = (), *, because: str
+    ) -> None:
+        self._check(await self.append_entries(leader, term, prev, entries), because, success=False)
+
+    async def append_entries(
+        self, leader: str, term: int, prev: Log = (), entries: Log = (), commit: int = 0
+    ) -> Sent | None:
+        """Sends the node entries. Returns the reply, if there is one."""
+        self.answers, self._may_ignore_votes = lambda append: False, True
+        empty, make_entry = self.dialect.empty_in_appends, self.dialect.make_entry
+        indexes = range(len(prev) + 1, len(prev) + len(entries) + 1)
+        body = {
+            "type": "append_entries",
+            "term": term,
+            "leader_id": leader,
+            "prev_log_index": _end(prev, empty).at,
+            "prev_log_term": _end(prev, empty).term,
+            "entries": [*map(make_entry, self._numbers(prev, entries), entries, indexes)],
+            "leader_commit": _end((), empty).at + commit,
+        }
+        return await self._ask(leader, body, self.patience)
+
+    def _numbers(self, prev: Log, entries: Log) -> list[int]:
+        """Chooses a write for each entry: the same one for the same term and index."""
+        numbers = self._entry_numbers
+        positions = (Position(term, at) for at, term in enumerate(entries, len(prev) + 1))
+        return [numbers.setdefault(position, len(numbers)) for position in positions]
+
+    async def _ask(self, peer: str, body: Body, seconds: float) -> Sent | None:
+        self.term, name = max(self.term, body["term"]), body["type"]
+        msg_id = self.send(peer, body)
+        reply = await self.wait(lambda: next(self._replies(peer, msg_id), None), seconds)
+        if not reply or reply.body.get("type") == f"{name}_res":
+            return reply
+        if reply.body.get("code") == NOT_SUPPORTED:
+            raise Stopped("unsupported", f"{NODE} has no handler for {name}.", reply)
+        if reply.body.get("type") != "error":
+            raise Stopped("unsupported", f"{NODE}'s reply to {name} is not a {name}_res.", reply)
+        raise Stopped("failed", f"Expected {name}_res, and not an error.", reply)
+
+    def _replies(self, dest: str, msg_id: int) -> Iterator[Sent]:
+        return (s for s in self.sent if (s.dest, s.body.get("in_reply_to")) == (dest, msg_id))
+
+    def _check(self, reply: Sent | None, because: str, **expected: bool) -> None:
+        """Checks the fields of a reply, which must also carry the latest term."""
+        if not reply:
+            raise Stopped("failed", f"Expected a reply, but waited {self.patience:.0f} s in vain.")
+        if reply.term > self.term and self.unexpected_campaign():
+            raise Stopped("disturbed", f"{NODE} started an election during the test.", reply)
+        for field, value in expected.items():
+            if reply.body[field] != value:
+                text = f"Expected {field}={json.dumps(value)}{because and ': '}{because}."
+                raise Stopped("failed", text, reply)
+        if reply.term != self.term:
+            text = f"Expected term={self.term}, the latest term that {NODE} has seen."
+            raise Stopped("failed", text, reply)
+
+    # The node as a candidate
+
+    async def campaigns(self) -> Campaign:
+        """The node asks every peer for its vote in a new term."""
+        start, dialect = now(), self.dialect
+        what = f"a request_vote with a term above {self.term}"
+        request = await self.expect(self.unexpected_campaign, what, self._campaign_patience)
+        self.term, self._may_ignore_votes = request.term, False
+        if not dialect.empty_in_votes:
+            dialect.empty_in_votes, dialect.timeout = _last_entry(request), now() - start
+        if request.body["candidate_id"] != NODE:
+            raise Stopped("failed", f'Expected candidate_id="{NODE}".', request)
+
+        def requests() -> Campaign:
+            return {sent.dest: sent for sent in self._vote_requests() if sent.term == self.term}
+
+        await self.expect(lambda: len(requests()) == len(self.peers), "a request_vote to each peer")
+        return requests()
+
+    @property
+    def _campaign_patience(self) -> float:
+        timeout = MAX_TIMEOUT * 0.7 if self.dialect.timeout is None else self.dialect.timeout
+        return max(1.2 * MAX_TIMEOUT, 3 * timeout)
+
+    async def has_log(self, log: Log, because: str) -> None:
+        """The node's log ends like `log`, as its next request_vote shows."""
+        with given():
+            request = (await self.campaigns())["n2"]
+        if _last_entry(request) != (last := _end(log, self.dialect.empty_in_votes)):
+            text = f"Expected last_log_index={last.at} and last_log_term={last.term}: {because}."
+            raise Stopped("failed", text, request)
+
+    async def campaigns_despite(self, step: Callable[[], Awaitable[object]]) -> None:
+        """The node's election timer expires, although `step` is repeated all the while."""
+        if not await self._repeat_until_campaign(step, self._campaign_patience):
+            text = f"Expected a request_vote, but waited {self._campaign_patience:.0f} s in vain."
+            raise Stopped("failed", text)
+
+    async def does_not_campaign_during(self, step: Callable[[], Awaitable[object]]) -> None:
+        """The node's election timer does not expire while `step` is repeated."""
+        start = now()
+        if not (request := await self._repeat_until_campaign(step, self.patience)):
+            return
+        # The node had handled a step before it replied, and that step came after the reply before.
+        replies = [s.time for s in self.sent if "in_reply_to" in s.body and s.id < request.id]
+        pause = request.time - (replies[-2] + PAUSE if len(replies) > 1 else start)
+        if pause >= MIN_TIMEOUT:
+            raise Stopped("disturbed", f"The machine was too busy to keep {NODE} waiting.", request)
+        text = f"Expected no request_vote: {NODE}'s election timer should just have been reset."
+        raise Stopped("failed", text, request)
+
+    async def _repeat_until_campaign(
+        self, step: Callable[[], Awaitable[object]], seconds: float
+    ) -> Sent | None:
+        deadline = now() + seconds
+        await step()
+        term = self.term
+        while now() < deadline:
+            await self.pause()
+            if request := next((s for s in self._vote_requests() if s.term > term), None):
+                return request
+            await step()
+        return None
+
+    def vote(self, request: Sent, granted: bool = True, **fields: Any) -> None:
+        """Replies to one of the node's request_votes."""
+        self.term = max(self.term, fields.get("term", 0))
+        self.reply(request, vote_granted=granted, **fields)
+
+    async def does_not_lead(self, because: str) -> None:
+        await self.never(lambda: self.appends, "append_entries", because)
+
+    # The node as the leader
+
+    async def wins(
+        self, voters: Collection[str] = (), followers: Collection[str] | None = None
+    ) -> None:
+        """The node campaigns, gets these votes, and acts as leader. By default, all peers vote.
+
+        From then on, the `followers` (by default, all peers) answer its append_entries.
+        """
+        with given():
+            campaign = await self.campaigns()
+        self.answers = lambda append: followers is None or append.dest in followers
+        for voter in voters or self.peers:
+            self.vote(campaign[voter])
+        what = f"an append_entries of term {self.term}"
+        await self.expect(lambda: any(each.term == self.term for each in self.appends), what)
+        self._may_ignore_votes = True
+        await self.pause()
+
+    async def elect(
+        self, voters: Collection[str] = (), followers: Collection[str] | None = None
+    ) -> None:
+        """Like `wins`, for a test of another rule."""
+        with given():
+            await self.wins(voters, followers)
+
+    async def sends_to(self, peer: str) -> Append:
+        """The node sends the peer another append_entries."""
+        start = len(self.appends)
+        return await self.expect(
+            lambda: next((each for each in self.appends[start:] if each.dest == peer), None),
+            f"another append_entries to {peer}",
+        )
+
+    async def replicates(self, request: Request, *peers: str) -> int:
+        """The node brings a write into the logs of these peers. Returns its index.
+
+        It may take as long as it makes progress, such as one entry with each heartbeat.
+        """
+
+        def accepted() -> dict[str, int]:
+            return {each.dest: at for each in self.accepted if (at := each.index_of(request))}
+
+        def progress() -> set[tuple[str, int]]:
+            return {(each.dest, each.prev_index) for each in self.appends if each.dest in peers}
+
+        while missing := [peer for peer in peers if peer not in accepted()]:
+            before = len(accepted()), progress()
+            what = f"an append_entries that gives {missing[0]} the write of {request.value}"
+            await self.expect(lambda: (len(accepted()), progress()) != before, what)  # noqa: B023
+        return accepted()[peers[0]]
+
+    def release(self, *peers: str) -> None:
+        """Lets these peers answer the delayed append_entries that `answers` now allows."""
+        for append in [
+            each for each in self.unanswered if each.dest in peers and self.answers(each)
+        ]:
+            self.unanswered.remove(append)
+            self.answer(append)
+
+    async def has_stepped_down(self, because: str) -> None:
+        """The node neither leads the latest term, nor appends a new write in an earlier one."""
+        self.answers = lambda append: False
+        await self.pause()
+        write = self.write()
+        await self.never(
+            lambda: (a for a in self.appends if a.term == self.term or a.index_of(write)),
+            "more append_entries",
+            because,
+        )
+
+    async def learn_entries(self) -> None:
+        """Has the leader replicate some writes, and keeps their entries for later tests to send."""
+        samples = []
+        for _ in range(SAMPLE_COUNT):
+            await self.pause()
+            index = await self.replicates(write := self.write(), *self.peers)
+            append = next(each for each in self.appends if each.index_of(write))
+            entry = append.body["entries"][index - append.prev_index - 1]
+            samples.append(Sample(entry, self.term, index))
+        self.dialect.samples = samples
+        if self.dialect.term_of(entry) is None:
+            text = f"Expected each entry to hold its term, {self.term}, as a number."
+            raise Stopped("failed", text, append)
+
+    # Clients. All use the same key.
+
+    def write(self, reaching: Collection[str] | None = None) -> Request:
+        """Writes a new value. If `reaching` is given, only those peers get its entry."""
+        request, answers = self._request("write", "value"), self.answers
+        if reaching is not None:
+            self.answers = lambda a: answers(a) and (a.dest in reaching or not a.index_of(request))
+        return request
+
+    def cas(self, after: Request) -> Request:
+        """Replaces the value that another request writes with a new one."""
+        return self._request("cas", "to", **{"from": after.value})
+
+    def read(self) -> Request:
+        return self._request("read")
+
+    def _request(self, type: str, *value_fields: str, **fields: int) -> Request:
+        number = self._first_request + len(self.requests)
+        body = {"type": type, "key": KEY, **fields, "msg_id": FIRST_MSG_ID + number}
+        body |= dict.fromkeys(value_fields, FIRST_VALUE + number)
+        self.requests.append(request := Request(self.clients[number], body, FIRST_VALUE + number))
+        self.send(request.client, body)
+        return request
+
+    def replies_to(self, request: Request) -> list[Sent]:
+        return [*self._replies(request.client, request.body["msg_id"])]
+
+    async def succeeds(self, request: Request, because: str) -> None:
+        name = f"{request.body['type']}_ok"
+        await self.expect(lambda: self.replies_to(request), f"{name} ({because})")
+        for reply in self.replies_to(request):
+            if reply.body.get("type") != name:
+                raise Stopped("failed", f"Expected {name}: {because}.", reply)
+
+    async def does_not_succeed(self, request: Request, because: str) -> None:
+        name = f"{request.body['type']}_ok"
+        await self.never(lambda: filter(_is_served, self.replies_to(request)), name, because)
+
+    async def does_not_fail(self, request: Request, because: str) -> None:
+        """The client gets no definite error, which would say that the request has no effect."""
+        what = "definite error (error 0 is indefinite)"
+        await self.never(lambda: filter(_is_definite, self.replies_to(request)), what, because)
+
+    async def passes_on(self, request: Request) -> bool:
+        """Returns whether the node sends a write to any peer, as a leader or as a follower."""
+
+        def is_passed_on() -> bool:
+            return any(
+                s.dest in self.peers and request.value in values_in(s.body) for s in self.sent
+            )
+
+        return await self.wait(is_passed_on, NEVER)
+
+    async def reads(self, value: int, because: str) -> None:
+        """A read returns this value. A new leader may refuse it at first, if it is not ready."""
+        deadline = now() + self.patience
+        while True:
+            read = self.read()
+            (reply, *_) = await self.expect(lambda: self.replies_to(read), "a reply to the read")  # noqa: B023
+            if _is_served(reply) or now() > deadline:
+                break
+            await self.pause(self.patience / 10)
+        if (reply.body.get("type"), reply.body.get("value")) != ("read_ok", value):
+            raise Stopped("failed", f"Expected read_ok value={value}: {because}.", reply)
+
+
+def _end(log: Log, empty: Position | None) -> Position:
+    """Returns where a log ends, in the numbers of a node whose empty log ends at `empty`."""
+    term, origin = empty or (0, 0)
+    return Position(log[-1] if log else term, origin + len(log))
+
+
+def _last_entry(request_vote: Sent) -> Position:
+    return Position(request_vote.body["last_log_term"], request_vote.body["last_log_index"])
+
+
+def _is_served(reply: Sent) -> bool:
+    return reply.body.get("type") != "error" or reply.body.get("code") == NOT_FOUND
+
+
+def _is_definite(reply: Sent) -> bool:
+    return any(reply.body.get("code") == code for code, (_, definite) in ERRORS.items() if definite)
