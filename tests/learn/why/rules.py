@@ -134,11 +134,10 @@ ELECTIONS = [
             raft: Mutant("return node_count // 2 + 1", "return node_count // 2"),
         },
         consequence="Two servers that cannot reach each other both win the same term.",
-        story="""n1 and n2 cannot reach each other. n1 wins term 1 with its own vote and n3's.
-            Unaware of that, n2 also asks n3 for its vote in term 1. n3 refuses, and its reply
-            prompts n2 to count its votes. Without the rule, one vote out of three is enough, and
-            n2 has its own.""",
-        instead="n2 remains a candidate, because it has only one of the two votes it needs.",
+        story="""n1 and n2 cannot reach each other, and both campaign in term 1. n3 votes for n1,
+            and refuses n2. Without the rule, one vote out of three is enough, so each candidate
+            wins at once with its own.""",
+        instead="n1 waits for a second vote, and n2 never gets one.",
         rationale="""Any two majorities have a server in common, and that server votes only once,
             so each term has at most one leader.""",
         script="""cut n1 n2, delay append_entries, campaign n1, campaign n2, stop_delaying,
