@@ -42,10 +42,11 @@ Test a whole cluster next."""
 
 def main(argv: list[str]) -> int:
     """Runs the tests, prints their results, and returns the exit status."""
-    options, rules = _parse(argv)
+    options, rules, only = _parse(argv)
     console, next_report = Console(), monotonic()
     count = "1 test" if len(rules) == 1 else f"{len(rules)} tests"
-    console.print(f"Running {count} on {options.bin}, --seed {options.seed}")
+    what = f"{count} ({only} and those that it relies on)" if only else count
+    console.print(f"Running {what} on {options.bin}, --seed {options.seed}")
     console.flush()
 
     def on_progress(done: int) -> None:
@@ -61,7 +62,8 @@ def main(argv: list[str]) -> int:
     return status
 
 
-def _parse(argv: list[str]) -> tuple[Options, list[Rule]]:
+def _parse(argv: list[str]) -> tuple[Options, list[Rule], str | None]:
+    """Returns the options, the tests to run, and the name given with --test."""
     parser = flags.Parser(
         prog="maelstrom conformance",
         description=DESCRIPTION,
@@ -106,7 +108,7 @@ def _parse(argv: list[str]) -> tuple[Options, list[Rule]]:
         simulate=args.simulate,
         data_dirs=True,
     )
-    return options, rules
+    return options, rules, args.test
 
 
 def _report(console: Console, rules: Sequence[Rule], outcomes: Outcomes, options: Options) -> int:
@@ -170,7 +172,7 @@ def _details(rule: Rule, outcome: Outcome, options: Options) -> Iterator[str]:
         for name, data in outcome.files.items():
             (folder / name).write_bytes(data)
         yield f"{NODE}'s log and all messages are in {folder.relative_to(Path.cwd())}."
-    yield f"To run only this test:\n{shlex.join(command)}"
+    yield f"To run this test again:\n{shlex.join(command)}"
 
 
 def _unsupported(outcome: Outcome) -> Iterator[str]:

@@ -391,7 +391,8 @@ async def later_last_term_gets_the_vote(n1: Script) -> None:
 async def hopeless_candidate_does_not_reset_the_timer(n1: Script) -> None:
     """A candidate that is refused does not reset the election timer, even with a later term.
 
-    Otherwise a node that cannot win keeps those that can from ever campaigning.
+    Otherwise a node that cannot win keeps those that can from ever campaigning. Check whether
+    becoming a follower resets the timer; only a deposed leader needs that.
     """
     with given():
         await n1.accepts("n2", term=100, entries=[100])
@@ -411,7 +412,10 @@ async def leader_sends_heartbeats(n1: Script) -> None:
 
 @rule(3, "5.2", tutorial_bug=True)
 async def heartbeats_while_one_is_behind(n1: Script) -> None:
-    """While a leader resends entries to one follower, the others still get heartbeats."""
+    """While a leader resends entries to one follower, the others still get heartbeats.
+
+    Keep the time of the last message for each follower, or send heartbeats on a timer of their own.
+    """
     await n1.elect(followers=["n2"])
     with given():
         await n1.replicates(n1.write(), "n2")
@@ -530,6 +534,22 @@ async def half_does_not_commit(n1: Script) -> None:
     """A leader applies an entry and replies only once more than half of all nodes have it."""
     await n1.elect()
     await n1.does_not_succeed(n1.write(reaching=["n2"]), "only two of four nodes have the entry")
+
+
+@rule(4, "5.3")
+async def commit_follows_the_majority(n1: Script) -> None:
+    """If the logs differ in length, a leader commits only as far as a majority of them reaches.
+
+    Sort the indexes as numbers, and take the lowest among the highest majority.
+    """
+    await n1.elect()
+    with given():
+        n1.write()
+        await n1.replicates(n1.write(), "n2", "n3")
+        n1.answers = lambda append: append.dest == "n2"
+        for write in [n1.write() for _ in range(9)]:  # so that the indexes pass from 9 to 10
+            await n1.replicates(write, "n2")
+    await n1.does_not_succeed(n1.write(reaching=[]), "only n1 has the entry")
 
 
 @rule(4, "5.3")
@@ -660,7 +680,9 @@ async def follower_applies_only_committed_entries(n1: Script) -> None:
 async def follower_commits_only_what_matches(n1: Script) -> None:
     """A follower commits no further than the end of the leader's message.
 
-    Its entries beyond that may differ from the leader's.
+    Beyond that, the follower's log may differ from the leader's. So limit leader_commit to
+    prev_log_index plus the number of entries. The tutorial limits it to the size of the log, which
+    is safe only while a follower deletes all that follows each message.
     """
     with given():
         await n1.accepts("n2", term=100, entries=[100, 100])
@@ -668,7 +690,7 @@ async def follower_commits_only_what_matches(n1: Script) -> None:
         await n1.pause()
         (value,) = await n1.accepts("n3", term=200, prev=[100], entries=[200], commit=2)
     await n1.elect()
-    await n1.reads(value, because="n3 committed its own second entry, and not the one of term 100")
+    await n1.reads(value, because=f"n3 committed the write of {value}, and not the one it replaced")
 
 
 @rule(4, "8", nodes=5)

@@ -12,7 +12,7 @@ from typing import Any
 from workbench.conformance.dialect import Dialect, values_in
 from workbench.conformance.peers import NODE
 from workbench.model.history import MAX_EXCERPT_CHARS
-from workbench.model.journal import Envelope
+from workbench.model.journal import Envelope, mask_numbers
 from workbench.model.record import Record
 from workbench.report.trace import Line, format_message, format_trace
 
@@ -40,19 +40,23 @@ def _lines(record: Record, dialect: Dialect, culprit: float) -> Iterator[Line]:
     """Yields a line for each message. If an exchange only repeats an earlier one, it is counted."""
     messages = [message for message in record.messages if message.id <= culprit]
     texts = {message.id: _text(message, dialect) for message in messages}
-    firsts: dict[tuple[str, ...], int] = {}  # by exchange, the id of its first request
+    firsts: dict[tuple[str, ...], list[int]] = {}  # by exchange, the ids of its first occurrence
     repeats, hidden = Counter[int](), set[int]()
-    for request in (call.request for call in record.calls.values() if call.request.id in texts):
-        reply = record.calls[request.id].reply
-        ids = [request.id, *([reply.id] if reply and reply.id in texts else [])]
-        exchange = request.src, request.dest, *map(texts.__getitem__, ids)
+    for call in (call for call in record.calls.values() if call.request.id in texts):
+        request = call.request
+        ids = [request.id, *([call.reply.id] if call.reply and call.reply.id in texts else [])]
+        if request.type == "append_entries" and not call.reply and request.id != culprit:
+            texts[request.id] += "  ✗ no reply"
+        # A peer that campaigns again and again differs only in its term.
+        mask = mask_numbers if request.type == "request_vote" and request.src != NODE else str
+        exchange = request.src, request.dest, *(mask(texts[id]) for id in ids)
         if exchange in firsts and culprit not in ids:
-            repeats[firsts[exchange]] += 1
+            repeats.update(firsts[exchange])
             hidden.update(ids)
             continue
         if request.src != NODE:
             firsts.clear()  # after a new step of the script, the same exchange may mean more
-        firsts[exchange] = request.id
+        firsts[exchange] = ids
 
     for message in messages:
         weight, text = math.inf if message.id == culprit else 0, texts[message.id]

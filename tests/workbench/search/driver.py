@@ -61,7 +61,10 @@ def search(record: Record, console: Console, signals: Sized) -> Finding | None:
         return None if has_failed and example and engine.is_unconfirmed(example) else example
 
     if not (example := _run(record, find)):
-        console.print(f"No {goal} found in {engine.checked_count:,} trials.")
+        hint = (
+            "" if engine.checked_count else " To give them time to finish, use a longer --search."
+        )
+        console.print(f"No {goal} found in {engine.checked_count:,} trials.{hint}")
         return None
     is_confirmed = True
     if not has_failed:
