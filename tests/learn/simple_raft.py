@@ -4,9 +4,15 @@
     ./maelstrom conformance --bin tests/learn/simple_raft.py --chapter 5
     ./maelstrom test -w lin-kv --bin tests/learn/simple_raft.py --node-count 3 --nemesis partition
 
-Numbers in parentheses are sections of the Raft paper (Ongaro and Ousterhout, "In Search of an
-Understandable Consensus Algorithm"). node.py runs one handler at a time, so there are no locks.
+Numbers in parentheses are sections of the Raft paper. A client's request takes this path:
+  1. The leader appends it to its log.            client_req, propose
+  2. The next tick sends it to the followers.     replicate, send_entries
+  3. They append it to their logs, and reply.     on_append_entries, accept_entries
+  4. Once a majority has it, it is committed.     on_entries_reply, advance_commit_index
+  5. The leader applies it, and replies.          apply_committed_entries, respond
 
+node.py runs one handler at a time, so there are no locks. It holds outgoing messages back until
+`save` has run, so a vote or an entry is on disk before any other node hears of it.
 Read raft.py next. It uses the same names, and adds Pre-Vote, a leader that steps down when it is
 cut off, reads that skip the log, measured timeouts, snapshots, and an append-only file.
 """
@@ -23,11 +29,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from node import Body, Message, Node, RPCError
 
 ELECTION_TIMEOUT = 2.0  # seconds; a node waits one to two times this long for a leader
-HEARTBEAT_INTERVAL = 0.5  # seconds that a leader stays silent at most
-TICK = 0.04  # seconds between two checks of the timers
+HEARTBEAT_INTERVAL = 0.5  # seconds
+TICK = 0.04  # seconds between two calls of `tick`
 REPLY_TIMEOUT = 10.0  # seconds; so long that a reply may arrive several terms after its request
-MAX_ENTRIES = 100  # in one message
-BACKTRACK_STEP = 32  # entries to go back after a rejection; one, as in the paper, is slow
+MAX_ENTRIES = 20  # in one message; few, because each tick resends unacknowledged entries
 
 Entry = dict[str, Any]  # {"term": 3, "op": {"type": "read", "key": 1}, "request_id": "c4:17"}
 
@@ -58,7 +63,7 @@ class Map:
 
 
 def majority(node_count: int) -> int:
-    """Any two groups of this size have a node in common. All of Raft rests on that."""
+    """Any two groups of this size have at least one node in common."""
     return node_count // 2 + 1
 
 
@@ -68,28 +73,30 @@ class Raft:
     def __init__(self, node: Node) -> None:
         self.node = node
 
-        # Persistent state
-        self.term = 0  # the latest that this node has seen
+        # Figure 2: persistent state
+        self.term = 0  # the latest term that this node has seen
         self.voted_for: str | None = None  # in that term
         self.log: list[Entry] = [{"term": 0}]  # a placeholder, so that indexes start at 1
 
-        # Volatile state
+        # Figure 2: volatile state. Only a leader uses the two dicts, which are keyed by peer.
+        self.commit_index = 0  # entries up to here can never be lost
+        self.last_applied = 0  # entries up to here are in the state machine
+        self.next_index: dict[str, int] = {}  # the next entry to send
+        self.match_index: dict[str, int] = {}  # the last entry that the peer has acknowledged
+
+        # Elections
         self.role = "follower"  # or "candidate" or "leader"
         self.leader: str | None = None  # of this term, if known
         self.election_deadline = 0.0
-        self.votes: set[str] = set()  # who has voted for this node in its latest campaign
-        self.commit_index = 0  # entries up to here can never be lost
-        self.last_applied = 0  # entries up to here are in the state machine
+        self.votes: set[str] = set()  # who voted for this node in its latest election
+
+        # Clients
         self.state_machine = Map()
         self.sessions: dict[str, Body] = {}  # by request id: the reply to each applied request
         self.waiting: dict[str, Message] = {}  # by request id: the requests still to be answered
-        self.path: Path | None = None  # the file of the persistent state, if there is one
-        self.saved_state: list[Any] = []  # what that file holds
 
-        # A leader's state, by peer
-        self.next_index: dict[str, int] = {}  # where the next message starts; a guess
-        self.match_index: dict[str, int] = {}  # how far the peer is known to have this log
-        self.send_at: dict[str, float] = {}  # when the next message is due
+        self.path: Path | None = None  # the file that `save` writes, if there is one
+        self.saved_state: list[Any] = []  # what that file holds
 
         for operation in ("read", "write", "cas"):
             node.on(operation, self.client_req)
@@ -98,50 +105,42 @@ class Raft:
         node.on_init(self.load)
         node.on_init(self.reset_election_timer)
         node.every(TICK, self.tick)
-        node.on_drained(self.end_turn)
+        node.every(HEARTBEAT_INTERVAL, self.send_heartbeats)
+        node.on_drained(self.save)  # runs after the handlers, before their messages are sent
 
     @property
     def last_index(self) -> int:
         return len(self.log) - 1
 
     def tick(self) -> None:
-        """A leader keeps in touch with the others. If they hear nothing, they replace it (5.2)."""
         if self.role == "leader":
             self.replicate()
-        elif self.node.now() >= self.election_deadline:
+        elif self.node.now() >= self.election_deadline:  # no leader has been heard from (5.2)
             self.become_candidate()
-
-    def end_turn(self) -> None:
-        """Runs after each batch of messages or timers, before anything that they sent goes out."""
-        if self.role == "leader":
-            self.advance_commit_index()
-        self.apply_committed_entries()
-        self.save()
 
     # Chapter 1: a key-value store -----------------------------------------------------------------
 
     def client_req(self, msg: Message) -> None:
-        """Gets a request into the leader's log. The reply follows once the entry is applied.
-
-        Reads take the same path: a leader may have been deposed without knowing it, and then its
-        Map is stale (8). The request's id stays the same when it is retried or forwarded.
-        """
+        """Reads go through the log too: a deposed leader's Map may be out of date (8)."""
         op = msg["body"]
-        is_forwarded = "request_id" in op
-        request_id = op["request_id"] if is_forwarded else f"{msg['src']}:{op['msg_id']}"
-        if request_id in self.sessions:
-            self.node.reply(msg, self.sessions[request_id])
-        elif self.role == "leader":
+        request_id = op.get("request_id", f"{msg['src']}:{op['msg_id']}")  # the same on a retry
+        if self.role == "leader":
             self.waiting[request_id] = msg
             self.propose({"term": self.term, "op": op, "request_id": request_id})
-        elif is_forwarded:
-            pass  # not error 11: the network may have delivered another copy while this node led
-        elif self.leader is not None:
-            self.waiting[request_id] = msg
-            forwarded = {**op, "request_id": request_id}
-            self.node.rpc(self.leader, forwarded, lambda res: self.respond(request_id, res["body"]))
         else:
+            self.forward(request_id, msg)
+
+    def forward(self, request_id: str, msg: Message) -> None:
+        """Passes a client's request on to the leader, and the leader's reply back to the client."""
+        if msg["src"] in self.node.node_ids:
+            # Already forwarded once, so drop it. An error would claim that it had no effect, but
+            # the network may have duplicated it, and the other copy may be in the log.
+            return
+        if self.leader is None:
             raise RPCError.temporarily_unavailable("no leader is known")
+        self.waiting[request_id] = msg
+        forwarded = {**msg["body"], "request_id": request_id}
+        self.node.rpc(self.leader, forwarded, lambda res: self.respond(request_id, res["body"]))
 
     def respond(self, request_id: str, reply: Body) -> None:
         """Replies to a request if it was sent to this node and has had no reply yet."""
@@ -152,11 +151,10 @@ class Raft:
 
     def reset_election_timer(self) -> None:
         """The wait is random, so that one node usually campaigns before the others do (5.2)."""
-        wait = ELECTION_TIMEOUT * self.node.random.uniform(1, 2)
-        self.election_deadline = self.node.now() + wait
+        self.election_deadline = self.node.now() + ELECTION_TIMEOUT * self.node.random.uniform(1, 2)
 
     def observe_term(self, term: int) -> None:
-        """Every request and reply carries a term. A later one ends this node's own term."""
+        """Called first for every request and reply of Raft's two RPCs."""
         if term > self.term:  # step down on a later term (5.1)
             self.term, self.voted_for = term, None
             self.leader = None
@@ -168,11 +166,11 @@ class Raft:
 
     def become_follower(self) -> None:
         if self.role == "leader":
-            self.reset_election_timer()  # the deadline is left over from its own election
+            self.reset_election_timer()  # the deadline was not renewed while it was leader
         self.set_role("follower")
 
     def become_candidate(self) -> None:
-        """Starts a new term, and votes for itself (5.2)."""
+        """Starts an election in a new term, and votes for itself (5.2)."""
         self.term += 1
         self.voted_for = self.node.node_id
         self.votes = {self.node.node_id}
@@ -180,7 +178,7 @@ class Raft:
         self.set_role("candidate")
         self.reset_election_timer()  # if nobody wins, it tries again
         self.request_votes()
-        self.count_votes()  # a node that is alone has won already
+        self.count_votes()  # in a one-node cluster, its own vote is a majority
 
     def request_votes(self) -> None:
         request = {
@@ -190,27 +188,28 @@ class Raft:
             "last_log_index": self.last_index,
             "last_log_term": self.log[-1]["term"],
         }
-        for peer in self.node.other_node_ids:
-            self.node.rpc(peer, request, partial(self.on_vote, request), REPLY_TIMEOUT)
+        self.node.brpc(request, partial(self.on_vote, request), REPLY_TIMEOUT)  # to every peer
 
     def on_request_vote(self, msg: Message) -> None:
-        """A node has one vote in each term, so a term cannot have two leaders."""
+        """The two receiver steps of RequestVote in figure 2."""
         request = msg["body"]
         self.observe_term(request["term"])
         granted = (
-            request["term"] == self.term  # refuse a stale candidate (5.1)
-            and self.voted_for in (None, request["candidate_id"])  # one vote per term (5.2)
+            # 1. Refuse a candidate from an earlier term (5.1).
+            request["term"] == self.term
+            # 2. Vote for one candidate per term (5.2), and only if its log is up to date (5.4.1).
+            and self.voted_for in (None, request["candidate_id"])
             and self.is_up_to_date(request["last_log_term"], request["last_log_index"])
         )
         if granted:
             self.voted_for = request["candidate_id"]
-            self.reset_election_timer()  # not on a refusal: a loser must not hold up the winner
+            self.reset_election_timer()  # give the candidate time to win
         reply = {"type": "request_vote_res", "term": self.term, "vote_granted": granted}
-        self.node.reply(msg, reply)
+        self.node.reply(msg, reply)  # node.py sends it only after `save` has stored the vote
 
     def is_up_to_date(self, last_term: int, last_index: int) -> bool:
-        """The election restriction: a majority has each committed entry, so a winner must too."""
-        return (last_term, last_index) >= (self.log[-1]["term"], self.last_index)  # (5.4.1)
+        """Compares a candidate's log with this node's: by last term, and then by length (5.4.1)."""
+        return (last_term, last_index) >= (self.log[-1]["term"], self.last_index)
 
     def on_vote(self, request: Body, msg: Message) -> None:
         peer, reply = msg["src"], msg["body"]
@@ -226,30 +225,33 @@ class Raft:
             self.become_leader()
 
     def become_leader(self) -> None:
-        """Guesses that each peer has the whole log, but counts on none of it (5.3)."""
         self.leader = self.node.node_id
         self.set_role("leader")
         for peer in self.node.other_node_ids:
-            self.next_index[peer] = self.last_index + 1
+            self.next_index[peer] = self.last_index + 1  # a guess, which rejections correct (5.3)
             self.match_index[peer] = 0
-            self.send_entries(peer)  # announces the new leader
+        self.send_heartbeats()
 
     # Chapter 3: replication -----------------------------------------------------------------------
 
     def propose(self, entry: Entry) -> None:
         """Appends an entry to the leader's log. The next tick sends it out."""
         self.log.append(entry)
-        for peer in self.node.other_node_ids:
-            self.send_at[peer] = self.node.now()
+        self.advance_commit_index()  # in a one-node cluster, the leader's copy is a majority
 
     def replicate(self) -> None:
-        """Sends the messages that are due: at most one per peer and tick, so there is no storm."""
+        """Runs on each tick, so entries are sent again and again until they are acknowledged."""
         for peer in self.node.other_node_ids:
-            if self.node.now() >= self.send_at[peer]:
+            if self.next_index[peer] <= self.last_index:
+                self.send_entries(peer)
+
+    def send_heartbeats(self) -> None:
+        """Sends to every peer, even without new entries, so that none starts an election (5.2)."""
+        if self.role == "leader":
+            for peer in self.node.other_node_ids:
                 self.send_entries(peer)
 
     def send_entries(self, peer: str) -> None:
-        """Sends the entries that a peer seems to lack. Without any, the message is a heartbeat."""
         next_index = self.next_index[peer]
         request = {
             "type": "append_entries",
@@ -261,72 +263,71 @@ class Raft:
             "leader_commit": self.commit_index,
         }
         self.node.rpc(peer, request, partial(self.on_entries_reply, request), REPLY_TIMEOUT)
-        self.send_at[peer] = self.node.now() + HEARTBEAT_INTERVAL
 
     def on_append_entries(self, msg: Message) -> None:
-        """Follows the sender, unless its term is over. Then the reply's term makes it step down."""
         request = msg["body"]
         self.observe_term(request["term"])
-        if request["term"] < self.term:  # reject a stale leader (5.1)
-            success = False
-        else:
-            if self.role == "candidate":  # another node has won this election (5.2)
-                self.become_follower()
-            self.leader = request["leader_id"]
-            self.reset_election_timer()
-            success = self.accept_entries(request)
+        success = self.accept_entries(request)
         self.node.reply(msg, {"type": "append_entries_res", "term": self.term, "success": success})
 
     def accept_entries(self, request: Body) -> bool:
-        """Copies entries only after a matching one, so that all earlier entries match as well."""
-        prev_index = request["prev_log_index"]
-        if prev_index > self.last_index:  # the previous entry must exist (5.3)
+        """The five receiver steps of AppendEntries in figure 2."""
+        # 1. Reject a leader from an earlier term (5.1). Otherwise, follow the sender (5.2).
+        if request["term"] < self.term:
             return False
-        if self.log[prev_index]["term"] != request["prev_log_term"]:  # and must match (5.3)
+        if self.role == "candidate":
+            self.become_follower()
+        self.leader = request["leader_id"]
+        self.reset_election_timer()
+
+        # 2. The entry before the new ones must exist here, and have the same term (5.3).
+        prev_index = request["prev_log_index"]
+        if prev_index > self.last_index or self.log[prev_index]["term"] != request["prev_log_term"]:
             return False
 
-        # A delayed message may end before entries that this node has acknowledged since. Those
-        # must stay, so the log is truncated only on a conflict.
         for index, entry in enumerate(request["entries"], start=prev_index + 1):
-            if index <= self.last_index and self.log[index]["term"] != entry["term"]:  # (5.3)
+            # 3. Truncate only on a conflict (5.3): a delayed request must not erase newer entries.
+            if index <= self.last_index and self.log[index]["term"] != entry["term"]:
                 del self.log[index:]
+            # 4. Append the entry, unless it is here already.
             if index > self.last_index:
                 self.log.append(entry)
 
-        # Beyond the end of this message, the log may still differ from the leader's.
-        committed = min(request["leader_commit"], prev_index + len(request["entries"]))  # (5.3)
+        # 5. Commit what the leader has committed, but only as far as this request reaches (5.3).
+        committed = min(request["leader_commit"], prev_index + len(request["entries"]))
         self.commit_index = max(self.commit_index, committed)
+        self.apply_committed_entries()
         return True
 
     def on_entries_reply(self, request: Body, msg: Message) -> None:
-        """Moves forward on a success and back on a rejection (5.3). Replies may be out of order."""
+        """Records a success, or retries from one entry earlier (5.3). Replies may be reordered."""
         peer, reply = msg["src"], msg["body"]
         self.observe_term(reply["term"])
-        if request["term"] != self.term:  # the leadership that sent the request is over (5.1)
+        if request["term"] != self.term:  # ignore a reply to a request from an earlier term (5.1)
             return
         prev_index = request["prev_log_index"]
+        is_for_current_next_index = prev_index + 1 == self.next_index[peer]
         if reply["success"]:
             last_sent_index = prev_index + len(request["entries"])  # the log may have grown since
             self.match_index[peer] = max(self.match_index[peer], last_sent_index)
             self.next_index[peer] = self.match_index[peer] + 1
-        elif prev_index == self.next_index[peer] - 1:  # otherwise it rejects an earlier guess
-            self.next_index[peer] = max(prev_index - BACKTRACK_STEP, self.match_index[peer]) + 1
-        if self.next_index[peer] <= self.last_index:
-            self.send_at[peer] = self.node.now()  # the peer still lacks entries
+            self.advance_commit_index()
+        elif is_for_current_next_index:  # so that repeated rejections step back only once
+            self.next_index[peer] -= 1
+            self.send_entries(peer)
 
     # Chapter 4: committing ------------------------------------------------------------------------
 
     def advance_commit_index(self) -> None:
-        """Commits the last entry that a majority has, and with it all earlier ones (5.3).
-
-        An entry of an earlier term is not safe even on a majority: a node whose log ends in a later
-        term could still be elected, and overwrite it (figure 8).
-        """
+        """Commits the last entry that a majority has, and with it all earlier ones (5.3)."""
         indexes = sorted([self.last_index, *self.match_index.values()], reverse=True)
-        index = indexes[majority(len(indexes)) - 1]
+        index = indexes[majority(len(indexes)) - 1]  # a majority has at least this index
+        # An entry from an earlier term is not safe even on a majority: a node whose log ends in a
+        # later term could still be elected, and overwrite it (figure 8).
         is_from_this_term = self.log[index]["term"] == self.term  # (5.4.2)
         if index > self.commit_index and is_from_this_term:
             self.commit_index = index
+        self.apply_committed_entries()
 
     def apply_committed_entries(self) -> None:
         """Applies entries in order. An uncommitted one must wait, since it may yet be replaced."""
@@ -342,7 +343,7 @@ class Raft:
     # Chapter 5: surviving a crash -----------------------------------------------------------------
 
     def save(self) -> None:
-        """Saves the node's promises before others hear of them: its vote, and its entries."""
+        """Writes the term, the vote and the log to disk, if any of them has changed."""
         state = [self.term, self.voted_for, self.log.copy()]
         if self.path is None or state == self.saved_state:
             return
@@ -357,7 +358,7 @@ class Raft:
         self.saved_state = state
 
     def load(self) -> None:
-        """Restores the saved state. The Map and the sessions return as the log is applied again."""
+        """Restores the saved state. Applying the log again rebuilds the Map and the sessions."""
         if folder := os.environ.get("MAELSTROM_DATA_DIR"):
             self.path = Path(folder) / f"{self.node.node_id}.json"
             if self.path.exists():

@@ -30,17 +30,19 @@ ONE_VOTE = 'and self.voted_for in (None, request["candidate_id"])'
 RESTRICTION = '(last_term, last_index) >= (self.log[-1]["term"], self.last_index)'
 VOTE_REPLY = 'reply = {"type": "request_vote_res"'
 OLD_VOTE = 'if request["term"] != self.term:  # ignore a vote'
-OLD_REPLY = 'if request["term"] != self.term:  # the leadership'
+OLD_REPLY = 'if request["term"] != self.term:  # ignore a reply'
 OBSERVE_REPLY = 'self.observe_term(reply["term"])\n        '
 WINS = "len(self.votes) >= majority(len(self.node.node_ids))"
 STALE_LEADER = 'if request["term"] < self.term:'
-FOLLOW = "self.reset_election_timer()\n            success = self.accept_entries(request)"
-NO_PREVIOUS = "if prev_index > self.last_index:"
+FOLLOW = 'self.leader = request["leader_id"]'
+NO_RESET = {f"{FOLLOW}\n        self.reset_election_timer()": FOLLOW}
+NO_PREVIOUS = "if prev_index > self.last_index or"
 CONFLICT = ' and self.log[index]["term"] != entry["term"]'
-BACK_UP = "max(prev_index - BACKTRACK_STEP, self.match_index[peer]) + 1"
+BACK_UP = "self.next_index[peer] -= 1"
+RETRY = f"{BACK_UP}\n            self.send_entries(peer)"
 ACKNOWLEDGED = "max(self.match_index[peer], last_sent_index)"
 COMMITTED = "indexes[majority(len(indexes)) - 1]"
-CLIENT = "if request_id in self.sessions:"
+CLIENT = "request_id = op.get("
 DEPOSED = "self.reset_election_timer()  # the deadline"
 STATE = "[self.term, self.voted_for, self.log.copy()]"
 UNCHANGED = "state == self.saved_state"
@@ -61,7 +63,7 @@ BUGS: dict[str, Edits] = {
     "later-term-in-a-vote-reply": {OBSERVE_REPLY + OLD_VOTE: OLD_VOTE},
     "candidate-campaigns-again": {TIMER: TIMER.replace("elif", 'elif self.role == "follower" and')},
     "timeouts-are-random": {"self.node.random.uniform(1, 2)": "1.01"},
-    "granting-resets-the-timer": {"self.reset_election_timer()  # not on": "pass  # not on"},
+    "granting-resets-the-timer": {"self.reset_election_timer()  # give": "pass  # give"},
     "refusing-does-not-reset-the-timer": before(VOTE_REPLY, "self.reset_election_timer()"),
     "majority-wins": {WINS: WINS.replace(">=", ">")},
     "leader-replicates": {'{"term": self.term, "op"': '{"term": 0, "op"'},
@@ -89,10 +91,9 @@ BUGS: dict[str, Edits] = {
     "new-role-keeps-the-vote": {
         'self.set_role("follower")': 'self.set_role("follower"); self.voted_for = None'
     },
-    "heartbeat-resets-the-timer": {FOLLOW: "success = self.accept_entries(request)"},
-    "rejected-entries-reset-the-timer": {
-        FOLLOW: "if success := self.accept_entries(request): self.reset_election_timer()"
-    },
+    "heartbeat-resets-the-timer": NO_RESET,
+    "rejected-entries-reset-the-timer": NO_RESET
+    | before("committed = min(", "self.reset_election_timer()"),
     "stale-leader-does-not-reset-the-timer": before(STALE_LEADER, "self.reset_election_timer()"),
     "shorter-log-is-refused": {RESTRICTION: 'last_term >= self.log[-1]["term"]'},
     "earlier-last-term-is-refused": {RESTRICTION: "last_index >= self.last_index"},
@@ -104,20 +105,16 @@ BUGS: dict[str, Edits] = {
     },
     "leader-sends-heartbeats": {"HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 1000"},
     "heartbeats-while-one-is-behind": {
-        "self.send_at[peer] = self.node.now() + HEARTBEAT_INTERVAL": (
-            "for each in self.node.other_node_ids:\n"
-            "            is_behind = self.next_index.get(each, 0) <= self.last_index\n"
-            "            self.send_at[each] = self.node.now() + (not is_behind) * 0.5"
+        'if self.role == "leader":\n            for peer': (
+            'if self.role == "leader" and min(self.next_index.values()) > self.last_index:\n'
+            "            for peer"
         )
     },
     "leader-names-the-previous-entry": {
         'self.log[next_index - 1]["term"]': 'self.log[-1 if next_index > 1 else 0]["term"]'
     },
-    "leader-backs-up": {BACK_UP: "prev_index + 1"},
-    "next-index-stays-in-range": {
-        "elif prev_index == self.next_index[peer] - 1:": "else:",
-        BACK_UP: "self.next_index[peer] - 1",
-    },
+    "leader-backs-up": {RETRY: "pass"},
+    "next-index-stays-in-range": {"elif is_for_current_next_index:": "else:"},
     "lost-entries-are-resent": before(
         SEND, "if self.last_index - self.match_index[peer] > 8: return"
     ),
@@ -130,13 +127,18 @@ BUGS: dict[str, Edits] = {
     "next-index-is-reset": {
         "self.next_index[peer] = self.last_index + 1": (
             "self.next_index.setdefault(peer, self.last_index + 1)"
-        )
+        ),
+        # An index beyond the log raises IndexError. Exit then, or the next write would hide it.
+        **before("self.node = node", "node.fail_stop = True"),
     },
     "majority-commits": {COMMITTED: "min(indexes)"},
     "half-does-not-commit": {COMMITTED: "indexes[(len(indexes) - 1) // 2]"},
     "leader-announces-the-commit": {'"leader_commit": self.commit_index': '"leader_commit": 0'},
     "entries-apply-once-and-in-order": {
-        "self.last_applied += 1": "self.last_applied = self.commit_index"
+        "self.last_applied += 1": "self.last_applied = self.commit_index",
+        # Entries are skipped only if several are applied together, so apply them on the tick.
+        "= index\n        self.apply_committed_entries()": "= index",
+        **before("self.replicate()", "self.apply_committed_entries()", depth=3),
     },
     "follower-counts-once": {
         "sorted([self.last_index, *self.match_index.values()], reverse=True)": (
@@ -150,9 +152,10 @@ BUGS: dict[str, Edits] = {
     },
     "reply-covers-only-its-request": {ACKNOWLEDGED: "self.last_index"},
     "rejection-acknowledges-nothing": before(
-        'if reply["success"]:', 'self.match_index[peer] = prev_index + len(request["entries"])'
-    )
-    | {BACK_UP: "1"},
+        'if reply["success"]:',
+        'self.match_index[peer] = prev_index + len(request["entries"])',
+        "self.advance_commit_index()",
+    ),
     "match-index-is-reset": {"self.match_index[peer] = 0": "self.match_index.setdefault(peer, 0)"},
     "late-reply-acknowledges-nothing": {OLD_REPLY: 'if self.role != "leader":  #'},
     "old-entry-is-not-committed-by-counting": {" and is_from_this_term": ""},
@@ -195,10 +198,7 @@ BUGS: dict[str, Edits] = {
         UNCHANGED: f"{UNCHANGED} or len(self.log) < len((self.saved_state or [[]])[-1])"
     },
     "leaders-entries-survive": {UNCHANGED: f'{UNCHANGED} or self.role == "leader"'},
-    "retry-is-applied-once": {
-        CLIENT: "if False:",
-        "if request_id not in self.sessions:": "if True:",
-    },
+    "retry-is-applied-once": {"if request_id not in self.sessions:": "if True:"},
 }
 
 ENTRIES = "self.log[next_index : next_index + MAX_ENTRIES]"
@@ -219,10 +219,9 @@ CORRECT: dict[str, Edits] = {
         'self.log.append({"term": self.term, "op": {}, "request_id": ""})',
     ),
     "one entry with each heartbeat": {
-        "MAX_ENTRIES = 100": "MAX_ENTRIES = 1",
-        "BACKTRACK_STEP = 32": "BACKTRACK_STEP = 1",
-        "self.send_at[peer] = self.node.now()\n": "pass\n",
-        "self.send_at[peer] = self.node.now()  #": "pass  #",
+        "MAX_ENTRIES = 20": "MAX_ENTRIES = 1",
+        "self.replicate()": "pass",
+        RETRY: BACK_UP,
     },
     "ignores candidates while it has a leader": before(
         'self.observe_term(request["term"])\n        granted', "if self.leader: return"

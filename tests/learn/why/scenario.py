@@ -72,6 +72,7 @@ class Scenario(BaseCluster[Any]):
         self.delayed_types: Sequence[str] = ()
         self.delayed: list[Message] = []
         self.incoming: Body = {}  # the peer's message that a server is handling
+        self.replicated: dict[str, object] = {}  # by leader: its state when it last replicated
         self.logs_at_crash: dict[str, Sequence[EntryView]] = {}
         self.false_acks: set[object] = set()  # mismatches already reported by _record_false_ack
 
@@ -261,10 +262,15 @@ class Scenario(BaseCluster[Any]):
     # The network
 
     def deliver(self) -> None:
-        """Delivers all messages. Leaders also replicate new entries, as their timers would."""
+        """Delivers all messages. Leaders also replicate new entries, as their timers would.
+
+        A leader replicates only after a change, or it would resend to an unreachable peer forever.
+        """
         super().deliver()
         for node_id, server in self.rafts.items():
-            if server.role == "leader":
+            state = (server.term, server.last_index, *server.next_index.values())
+            if server.role == "leader" and state != self.replicated.get(node_id):
+                self.replicated[node_id] = state
                 self.nodes[node_id].take_turn(server.replicate)
         if self.mail:
             self.deliver()
