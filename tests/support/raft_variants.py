@@ -62,6 +62,7 @@ BUGS: dict[str, Edits] = {
     "stale-candidate-is-refused": {'request["term"] == self.term': "True"},
     "later-term-in-a-vote-reply": {OBSERVE_REPLY + OLD_VOTE: OLD_VOTE},
     "candidate-campaigns-again": {TIMER: TIMER.replace("elif", 'elif self.role == "follower" and')},
+    "campaigning-resets-the-timer": {"self.reset_election_timer()  # if nobody": "pass  #"},
     "timeouts-are-random": {"self.node.random.uniform(1, 2)": "1.01"},
     "granting-resets-the-timer": {"self.reset_election_timer()  # give": "pass  # give"},
     "refusing-does-not-reset-the-timer": before(VOTE_REPLY, "self.reset_election_timer()"),
@@ -87,10 +88,14 @@ BUGS: dict[str, Edits] = {
     "wrong-previous-term-is-rejected": {'!= request["prev_log_term"]': "< 0"},
     "heartbeat-is-checked": before(NO_PREVIOUS, 'if not request["entries"]: return True'),
     "conflict-truncates": {"del self.log[index:]": "self.log[index] = entry"},
+    "rejection-keeps-earlier-entries": {
+        'request["prev_log_term"]:': 'request["prev_log_term"]:\n            del self.log[1:]'
+    },
     "late-message-deletes-nothing": {CONFLICT: ""},
     "new-role-keeps-the-vote": {
         'self.set_role("follower")': 'self.set_role("follower"); self.voted_for = None'
     },
+    "leader-keeps-its-vote": before('self.set_role("leader")', "self.voted_for = None"),
     "heartbeat-resets-the-timer": NO_RESET,
     "rejected-entries-reset-the-timer": NO_RESET
     | before("committed = min(", "self.reset_election_timer()"),
@@ -103,7 +108,7 @@ BUGS: dict[str, Edits] = {
     "hopeless-candidate-does-not-reset-the-timer": {
         'self.set_role("follower")': 'self.set_role("follower"); self.reset_election_timer()'
     },
-    "leader-sends-heartbeats": {"HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 1000"},
+    "leader-sends-heartbeats": {"HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 5"},
     "heartbeats-while-one-is-behind": {
         'if self.role == "leader":\n            for peer': (
             'if self.role == "leader" and min(self.next_index.values()) > self.last_index:\n'
@@ -123,22 +128,21 @@ BUGS: dict[str, Edits] = {
             'None\n            if self.role != "leader": self.become_follower()'
         )
     },
+    "later-candidate-deposes": before(
+        'self.observe_term(request["term"])\n        granted',
+        'if self.role == "leader": self.term = max(self.term, request["term"])',
+    ),
     "later-term-in-a-reply-deposes": {OBSERVE_REPLY + OLD_REPLY: OLD_REPLY},
     "next-index-is-reset": {
         "self.next_index[peer] = self.last_index + 1": (
             "self.next_index.setdefault(peer, self.last_index + 1)"
         ),
-        # An index beyond the log raises IndexError. Exit then, or the next write would hide it.
-        **before("self.node = node", "node.fail_stop = True"),
     },
     "majority-commits": {COMMITTED: "min(indexes)"},
     "half-does-not-commit": {COMMITTED: "indexes[(len(indexes) - 1) // 2]"},
     "leader-announces-the-commit": {'"leader_commit": self.commit_index': '"leader_commit": 0'},
     "entries-apply-once-and-in-order": {
         "self.last_applied += 1": "self.last_applied = self.commit_index",
-        # Entries are skipped only if several are applied together, so apply them on the tick.
-        "= index\n        self.apply_committed_entries()": "= index",
-        **before("self.replicate()", "self.apply_committed_entries()", depth=3),
     },
     "follower-counts-once": {
         "sorted([self.last_index, *self.match_index.values()], reverse=True)": (
@@ -151,6 +155,8 @@ BUGS: dict[str, Edits] = {
         ),
     },
     "reply-covers-only-its-request": {ACKNOWLEDGED: "self.last_index"},
+    "resent-entry-counts-once": {ACKNOWLEDGED: 'self.match_index[peer] + len(request["entries"])'},
+    "commit-follows-the-majority": {"reverse=True": "reverse=True, key=str"},
     "rejection-acknowledges-nothing": before(
         'if reply["success"]:',
         'self.match_index[peer] = prev_index + len(request["entries"])',
@@ -198,16 +204,35 @@ BUGS: dict[str, Edits] = {
         UNCHANGED: f"{UNCHANGED} or len(self.log) < len((self.saved_state or [[]])[-1])"
     },
     "leaders-entries-survive": {UNCHANGED: f'{UNCHANGED} or self.role == "leader"'},
+    "restart-commits-nothing": {
+        "json.load(file)": "json.load(file); self.commit_index = self.last_index; "
+        "self.apply_committed_entries()"
+    },
     "retry-is-applied-once": {"if request_id not in self.sessions:": "if True:"},
 }
 
 ENTRIES = "self.log[next_index : next_index + MAX_ENTRIES]"
+SHORT_TIMEOUTS = {
+    "ELECTION_TIMEOUT = 2.0": "ELECTION_TIMEOUT = 0.15",
+    "HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 0.05",
+    "TICK = 0.04": "TICK = 0.01",
+}
 CORRECT: dict[str, Edits] = {
     "unchanged": {},
-    "short timeouts": {
-        "ELECTION_TIMEOUT = 2.0": "ELECTION_TIMEOUT = 0.15",
-        "HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 0.05",
-        "TICK = 0.04": "TICK = 0.01",
+    "short timeouts": SHORT_TIMEOUTS,
+    "short timeouts, and steps down without replies": {
+        **SHORT_TIMEOUTS,
+        **before('self.set_role("leader")', "self.heard_at = self.node.now()"),
+        **before("is_for_current_next_index = ", "self.heard_at = self.node.now()"),
+        "self.replicate()": (
+            "is_heard = self.node.now() < self.heard_at + ELECTION_TIMEOUT\n"
+            "            self.replicate() if is_heard else self.become_follower()"
+        ),
+        OLD_REPLY: 'if request["term"] != self.term or self.role != "leader":  #',
+    },
+    "names requests by its own id and a counter": {
+        "f\"{msg['src']}:{op['msg_id']}\"": 'f"{self.node.node_id}:{next(self.ids)}"',
+        **before("self.node = node", "self.ids = iter(range(10**6))"),
     },
     "long timeouts": {
         "ELECTION_TIMEOUT = 2.0": "ELECTION_TIMEOUT = 10.0",

@@ -43,13 +43,19 @@ def test_a_test_that_cannot_reach_its_rule_is_undecided(tmp_path: Path) -> None:
 
 def test_a_failed_prerequisite_is_the_only_failure_of_its_chapter(tmp_path: Path) -> None:
     status, out = conformance(tmp_path, BUGS["majority-wins"], "--simulate")
-    assert status == 1 and "Chapter 2: 14 of 14" in out and "The others" not in out
+    assert status == 1 and "Chapter 2: 15 of 15" in out and "The others" not in out
 
 
 def test_a_crash_fails_the_test_and_shows_the_error(tmp_path: Path) -> None:
     crash = before(VOTE_REPLY, 'if self.term == 200: sys.exit("out of ideas")')
     status, out = conformance(tmp_path, crash, "--simulate --test new-vote-in-a-new-term")
     assert status == 1 and "out of ideas" in out
+
+
+def test_a_message_storm_fails_the_test(tmp_path: Path) -> None:
+    storm = before("is_for_current_next_index = ", "self.send_heartbeats()")
+    status, out = conformance(tmp_path, storm, "--simulate --test majority-wins")
+    assert status == 1 and "Message storm" in out
 
 
 @pytest.mark.parametrize(

@@ -41,7 +41,10 @@ def problems(folder: Path, edits: Edits, rules: list[Rule] = RULES) -> dict[str,
 
 @pytest.mark.parametrize("name", CORRECT)
 def test_a_correct_raft_passes(name: str, tmp_path: Path) -> None:
-    assert problems(tmp_path, CORRECT[name]) == {}
+    rules = [
+        rule for rule in RULES if rule.chapter < 5 or "counter" not in name
+    ]  # it has no retries
+    assert problems(tmp_path, CORRECT[name], rules) == {}
 
 
 @pytest.mark.parametrize("rule", RULES, ids=[rule.name for rule in RULES])

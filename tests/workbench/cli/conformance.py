@@ -14,7 +14,7 @@ from textwrap import fill
 from time import monotonic
 
 from workbench.cli import flags
-from workbench.conformance.peers import FIELDS, NODE
+from workbench.conformance.peers import NODE
 from workbench.conformance.rules import CHAPTERS, RULES, Rule
 from workbench.conformance.runner import Outcome, Outcomes, run_tests
 from workbench.model.options import Options, launcher, shown_path
@@ -117,10 +117,8 @@ def _report(console: Console, rules: Sequence[Rule], outcomes: Outcomes, options
     # A test may be undecided only because of the bug that fails another.
     problems.sort(key=lambda rule: outcomes[rule].result == "undecided")
     if problems and (first := outcomes[problems[0]]).result == "unsupported":
-        console.print(
-            "\n\n".join(filter(None, ["\nThis program cannot be tested.", *_unsupported(first)])),
-            RED,
-        )
+        console.print("\nThis program cannot be tested.\n", RED)
+        console.print("\n\n".join(filter(None, [first.transcript, first.text])))
         return flags.CRASH_STATUS
 
     console.print("\n".join(["", *_counts(rules, outcomes), ""]))
@@ -151,8 +149,8 @@ def _counts(rules: Sequence[Rule], outcomes: Outcomes) -> Iterator[str]:
 
 
 def _summary(rule: Rule, outcome: Outcome) -> str:
-    if outcome.result == "undecided":
-        return f"{rule.name} (undecided)"
+    if outcome.result != "failed":
+        return f"{rule.name} ({outcome.result})"
     return f"{rule.name}. {TUTORIAL_BUG}" if rule.is_tutorial_bug else rule.name
 
 
@@ -173,11 +171,3 @@ def _details(rule: Rule, outcome: Outcome, options: Options) -> Iterator[str]:
             (folder / name).write_bytes(data)
         yield f"{NODE}'s log and all messages are in {folder.relative_to(Path.cwd())}."
     yield f"To run this test again:\n{shlex.join(command)}"
-
-
-def _unsupported(outcome: Outcome) -> Iterator[str]:
-    yield outcome.transcript
-    yield outcome.text
-    if outcome.transcript:
-        shapes = (f"  {name}: {', '.join(fields)}" for name, fields in FIELDS.items())
-        yield "\n".join(["The tests need a Raft with the messages of the tutorial:", *shapes])

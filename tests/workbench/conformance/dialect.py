@@ -7,7 +7,6 @@ import re
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import suppress
-from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import reduce
 from operator import getitem
@@ -49,7 +48,8 @@ class Dialect:
     def make_entry(self, number: int, term: int, index: int) -> Any:
         """Returns the entry of the nth write (from 0), as if it had this term and index."""
         sample = self.samples[number]
-        entry = deepcopy(sample.entry)
+        # n1 made the sample, and may have put an id of its own into it that it will use again.
+        entry = json.loads(re.sub(r"\bn1\b", "n2", json.dumps(sample.entry)))
         for path in self._paths_of("term"):
             _at(entry, path[:-1])[path[-1]] = term
         for path in self._paths_of("at"):

@@ -22,6 +22,7 @@ from workbench.run.validation import Validator
 
 NODE = "n1"
 MAX_CLIENTS = 50
+MAX_RATE = 2_000  # messages per second
 REPLY_DELAY = 0.005  # seconds; keeps a leader that sends again after each reply from spinning
 # The tutorial's messages. A node may add other fields.
 FIELDS: dict[str, dict[str, type]] = {
@@ -174,6 +175,10 @@ class Peers:
             if sent.body.get("type") == "append_entries":
                 sent = self._on_append_entries(sent)
         self.sent.append(sent)
+        if len(self.sent) > MAX_RATE and sent.time - self.sent[-MAX_RATE].time < 1:
+            raise Stopped(
+                "failed", f"Message storm: {NODE} sent {MAX_RATE:,} messages in a second."
+            )
         self._news.set()
 
     def _check_format(self, sent: Sent) -> None:

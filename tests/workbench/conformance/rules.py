@@ -16,6 +16,8 @@ import inspect
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
+from workbench.clock import now
+from workbench.conformance.dialect import MIN_TIMEOUT
 from workbench.conformance.peers import Stopped
 from workbench.conformance.script import NEVER, Script, given
 
@@ -69,7 +71,10 @@ def rule(
 
 @rule(2, "5.2", prerequisite=True)
 async def first_candidate_gets_the_vote(n1: Script) -> None:
-    """A node adopts a candidate's later term, and votes for the first candidate of that term."""
+    """A node adopts a candidate's later term, and votes for the first candidate of that term.
+
+    A node that has just started knows no leader, so it has no reason to ignore a candidate.
+    """
     await n1.votes_for("n2", term=100, log=[1, 1, 1], because="n1 has not voted in term 100")
 
 
@@ -109,7 +114,8 @@ async def one_vote_in_a_term(n1: Script) -> None:
     """A node votes for only one candidate in each term."""
     with given():
         await n1.votes_for("n2", term=100)
-    await n1.refuses("n3", term=100, because="n1 has voted for n2 in term 100")
+    for _ in range(2):  # a refusal must not change the vote
+        await n1.refuses("n3", term=100, because="n1 has voted for n2 in term 100")
 
 
 @rule(2, "5.2")
@@ -152,6 +158,15 @@ async def candidate_campaigns_again(n1: Script) -> None:
     with given():
         await n1.campaigns()
     await n1.campaigns()
+
+
+@rule(2, "5.2", nodes=5)
+async def campaigning_resets_the_timer(n1: Script) -> None:
+    """Starting an election resets the election timer, which gives the votes time to arrive."""
+    with given():
+        first, second = (await n1.campaigns())["n2"], (await n1.campaigns())["n2"]
+    if second.time - first.time < 0.8 * MIN_TIMEOUT:
+        raise Stopped("failed", "Expected an election timeout between two elections.", second)
 
 
 @rule(2, "5.2", nodes=5)
@@ -264,10 +279,10 @@ async def deposed_candidate_does_not_win(n1: Script) -> None:
 
 @rule(3, "5.3")
 async def follower_appends(n1: Script) -> None:
-    """A follower adopts the leader's term, and appends entries that continue its log."""
-    await n1.accepts("n2", term=100, entries=[100, 100], because="they start an empty log")
-    await n1.accepts("n2", term=100, prev=[100, 100], entries=[100], because="they continue it")
-    await n1.has_log([100, 100, 100], because="n1 has accepted three entries")
+    """A follower adopts the leader's term, and appends entries as they are, each with its term."""
+    await n1.accepts("n2", term=200, entries=[100, 100], because="they start an empty log")
+    await n1.accepts("n2", term=200, prev=[100, 100], entries=[100], because="they continue it")
+    await n1.has_log([100, 100, 100], because="n1 has accepted three entries of term 100")
 
 
 @rule(3, "5.1")
@@ -312,6 +327,15 @@ async def conflict_truncates(n1: Script) -> None:
     await n1.has_log([100, 200], because="n3's entry replaces the second and the third")
 
 
+@rule(3, "5.3", nodes=5)
+async def rejection_keeps_earlier_entries(n1: Script) -> None:
+    """A mismatch at prev_log_index says nothing about the entries before it, so they stay."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100, 100])
+        await n1.rejects("n3", term=200, prev=[100, 200], because="n1's second entry has term 100")
+    await n1.accepts("n3", term=200, prev=[100], because="n1 has accepted that first entry")
+
+
 @rule(3, "5.3", tutorial_bug=True)
 async def late_message_deletes_nothing(n1: Script) -> None:
     """Only a conflict deletes entries. A late or repeated append_entries changes nothing.
@@ -331,6 +355,13 @@ async def new_role_keeps_the_vote(n1: Script) -> None:
     with given():
         await n1.campaigns()
         await n1.accepts("n2", term=n1.term)
+    await n1.refuses("n3", term=n1.term, because=f"n1 voted for itself in term {n1.term}")
+
+
+@rule(3, "5.2")
+async def leader_keeps_its_vote(n1: Script) -> None:
+    """A leader has voted for itself in its term, so it refuses a rival's late request."""
+    await n1.elect(voters=["n2"])
     await n1.refuses("n3", term=n1.term, because=f"n1 voted for itself in term {n1.term}")
 
 
@@ -404,10 +435,15 @@ async def hopeless_candidate_does_not_reset_the_timer(n1: Script) -> None:
 
 @rule(3, "5.2")
 async def leader_sends_heartbeats(n1: Script) -> None:
-    """A leader keeps sending to every follower, even if it has no new entries."""
+    """A leader sends heartbeats to every follower, more often than an election timeout.
+
+    It starts no election itself while the followers reply.
+    """
     await n1.elect()
-    for _ in range(3):
-        await asyncio.gather(n1.sends_to("n2"), n1.sends_to("n3"))
+    end = now() + n1.patience
+    while now() < end and not n1.unexpected_campaign():
+        await n1.sends_heartbeats()
+    await n1.never(lambda: filter(None, [n1.unexpected_campaign()]), "request_vote", "n1 leads")
 
 
 @rule(3, "5.2", tutorial_bug=True)
@@ -489,6 +525,15 @@ async def later_leader_deposes(n1: Script) -> None:
 
 
 @rule(3, "5.1")
+async def later_candidate_deposes(n1: Script) -> None:
+    """A leader that adopts a candidate's later term becomes a follower."""
+    await n1.elect()
+    reply = await n1.request_vote("n2", term=100)
+    if reply and reply.term == 100:  # it may also ignore the candidate (section 6)
+        await n1.has_stepped_down("n1 has moved to term 100, which it has not won")
+
+
+@rule(3, "5.1")
 async def later_term_in_a_reply_deposes(n1: Script) -> None:
     """A leader that sees a later term in a reply becomes a follower."""
     await n1.elect(followers=["n3"])
@@ -515,6 +560,7 @@ async def next_index_is_reset(n1: Script) -> None:
     """Each time a node becomes leader, next_index starts at the end of its log."""
     await lead_and_lose(n1, acknowledged_by=["n2"])
     await n1.wins()
+    await n1.sends_to("n2")
     await n1.replicates(n1.write(), "n2")
 
 
@@ -537,27 +583,14 @@ async def half_does_not_commit(n1: Script) -> None:
 
 
 @rule(4, "5.3")
-async def commit_follows_the_majority(n1: Script) -> None:
-    """If the logs differ in length, a leader commits only as far as a majority of them reaches.
-
-    Sort the indexes as numbers, and take the lowest among the highest majority.
-    """
-    await n1.elect()
-    with given():
-        n1.write()
-        await n1.replicates(n1.write(), "n2", "n3")
-        n1.answers = lambda append: append.dest == "n2"
-        for write in [n1.write() for _ in range(9)]:  # so that the indexes pass from 9 to 10
-            await n1.replicates(write, "n2")
-    await n1.does_not_succeed(n1.write(reaching=[]), "only n1 has the entry")
-
-
-@rule(4, "5.3")
 async def leader_announces_the_commit(n1: Script) -> None:
-    """A leader sends its commit index to the followers, so that they can apply entries too."""
+    """leader_commit is the leader's commit index, and tells the followers what they may apply."""
     await n1.elect()
     with given():
-        index = await n1.replicates(n1.write(), "n2", "n3")
+        index = await n1.replicates(write := n1.write(), "n2", "n3")
+    first = next(append for append in n1.appends if append.index_of(write))
+    if first.commit_index >= index:
+        raise Stopped("failed", "Expected a lower leader_commit: only n1 has the entry.", first)
     what = "an append_entries whose leader_commit covers the write"
     await n1.expect(lambda: any(append.commit_index >= index for append in n1.appends), what)
 
@@ -566,16 +599,16 @@ async def leader_announces_the_commit(n1: Script) -> None:
 async def entries_apply_once_and_in_order(n1: Script) -> None:
     """A node applies each committed entry once, in the order of the log."""
     await n1.elect()
-    requests = [n1.write(reaching=[])]
-    for _ in range(2):
-        await n1.pause()
-        requests.append(n1.cas(after=requests[-1]))
-    await n1.pause()
-    n1.answers = lambda append: True  # one reply may now commit all three
+    write = n1.write(reaching=[])
+    await n1.pause(0.02)  # without replies, a leader may soon step down
+    cas = n1.cas(after=write)
+    await n1.pause(0.06)
+    n1.answers = lambda append: True
+    n1.unanswered.reverse()  # so that one reply may commit both
     n1.release("n2")
-    await n1.reads(requests[-1].value, because="each cas continues from the request before it")
-    for request in requests:
-        await n1.succeeds(request, because="it was applied after the request before it, and once")
+    await n1.reads(cas.value, because="the cas comes after the write")
+    for request in write, cas:
+        await n1.succeeds(request, because="the cas comes after the write, and is applied once")
 
 
 @rule(4, "5.3", nodes=5)
@@ -600,6 +633,40 @@ async def reply_covers_only_its_request(n1: Script) -> None:
     n1.answers = lambda append: not append.index_of(write)
     n1.release("n2", "n3")
     await n1.does_not_succeed(write, "no follower has acknowledged the entry")
+
+
+@rule(4, "5.3")
+async def resent_entry_counts_once(n1: Script) -> None:
+    """If a follower acknowledges the same entry in two replies, match_index moves once."""
+    await n1.elect()
+    first = n1.write(reaching=[])
+    await n1.wait(lambda: len(n1.unanswered) >= 6, NEVER)
+    second = n1.write()
+    await n1.pause()
+    n1.answers = lambda append: not append.index_of(second)
+    n1.release("n2")
+    await n1.does_not_succeed(second, f"n2 has acknowledged only the write of {first.value}")
+
+
+@rule(4, "5.3")
+async def commit_follows_the_majority(n1: Script) -> None:
+    """If the logs differ in length, a leader commits only as far as a majority of them reaches.
+
+    Sort the indexes as numbers, and take the lowest among the highest majority.
+    """
+    await n1.elect()
+    with given():
+        n1.write()
+        await n1.replicates(n1.write(), "n2", "n3")
+        n1.answers = lambda append: append.dest == "n2"
+        for write in [n1.write() for _ in range(8)]:  # so that n2's index has two digits
+            await n1.replicates(write, "n2")
+    await n1.passes_on(n1.write(reaching=[]))
+    last = n1.write()
+    await n1.pause()
+    n1.answers = lambda append: not append.index_of(last)
+    n1.release("n2")
+    await n1.does_not_succeed(last, "only n1 has the entry")
 
 
 @rule(4, "5.3")
@@ -633,11 +700,23 @@ async def late_reply_acknowledges_nothing(n1: Script) -> None:
     await n1.does_not_succeed(write, f"n2 acknowledged the entries of term {first_term}, not this")
 
 
+@rule(4, "5.3", nodes=5)
+async def follower_applies_only_committed_entries(n1: Script) -> None:
+    """A follower applies an entry only once the leader has said that it is committed."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+        await n1.pause()
+        (value,) = await n1.accepts("n3", term=200, entries=[200], commit=1)
+    await n1.elect()
+    await n1.reads(value, because="the entry of term 100 was replaced, and never committed")
+
+
 @rule(4, "5.4.2", nodes=5)
 async def old_entry_is_not_committed_by_counting(n1: Script) -> None:
-    """A majority commits an entry only if it is from the leader's own term (figure 8).
+    """A majority commits an entry only if it is from the leader's own term.
 
-    A later leader could still replace an older entry. It is committed along with a newer one.
+    Figure 8 shows how a later leader could still replace an older entry. Such an entry is
+    committed along with a newer one.
     """
     with given():
         await n1.accepts("n2", term=100, entries=[100])
@@ -663,17 +742,6 @@ async def new_leader_applies_old_entries(n1: Script) -> None:
     n1.answers = lambda append: append.dest == "n3"  # n3 lacks the entry
     n1.release("n3")
     await n1.reads(value, because="n2 may have committed that write, and replied to its client")
-
-
-@rule(4, "5.3", nodes=5)
-async def follower_applies_only_committed_entries(n1: Script) -> None:
-    """A follower applies an entry only once the leader has said that it is committed."""
-    with given():
-        await n1.accepts("n2", term=100, entries=[100])
-        await n1.pause()
-        (value,) = await n1.accepts("n3", term=200, entries=[200], commit=1)
-    await n1.elect()
-    await n1.reads(value, because="the entry of term 100 was replaced, and never committed")
 
 
 @rule(4, "5.3", nodes=5)
@@ -804,6 +872,17 @@ async def leaders_entries_survive(n1: Script) -> None:
     await n1.restart()
     await n1.elect(voters=["n3"], followers=["n3"])
     await n1.reads(write.value, because="that write succeeded before n1 was killed")
+
+
+@rule(5, "5.3", nodes=5)
+async def restart_commits_nothing(n1: Script) -> None:
+    """A saved entry may not be committed, so a node does not apply its log when it restarts."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+        await n1.restart()
+        (value,) = await n1.accepts("n3", term=200, entries=[200], commit=1)
+    await n1.elect()
+    await n1.reads(value, because="the entry of term 100 was replaced, and never committed")
 
 
 @rule(5, "8")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from collections import deque
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -72,7 +72,12 @@ def run_tests(
                 others = [other for other in others if other.chapter < rule.chapter]
                 break
             dialect = outcome.dialect  # each prerequisite learns at least as much as those before
-    outcomes |= dict(_run_all(others, options, dialect, lambda n: on_progress(len(outcomes) + n)))
+    done = len(outcomes)
+    with closing(_run_all(others, options, dialect, lambda n: on_progress(done + n))) as results:
+        for rule, outcome in results:
+            outcomes[rule] = outcome
+            if outcome.result == "unsupported":  # the others would only say the same, slowly
+                break
     return {rule: outcomes[rule] for rule in rules if rule in outcomes}
 
 
@@ -149,7 +154,10 @@ def run_attempt(attempt: Attempt, folder: Path) -> Outcome:
         result, texts = "failed" if is_testable else "unsupported", [render(finding, record)]
     texts += [render(error, record) for error in errors_in_logs(folder, finding)]
     if result != "unsupported":
-        texts += _extra_fields(record)
+        texts += _notes(record, dialect)
+    elif not finding:
+        shapes = (f"  {name}: {', '.join(fields)}" for name, fields in FIELDS.items())
+        texts += ["", "The tests need a Raft with the messages of the tutorial:", *shapes]
     run_files.write_journal(record)
     names = run_files.JOURNAL_FILE, f"node-logs/{NODE}.log"
     files = {name: (folder / name).read_bytes() for name in names}
@@ -169,13 +177,19 @@ async def _play(rule: Rule, script: Script, is_simulated: bool) -> None:
         raise
 
 
-def _extra_fields(record: Record) -> list[str]:
-    """Returns a note if the node's messages have fields that those of its peers lack."""
+def _notes(record: Record, dialect: Dialect) -> Iterator[str]:
+    """Yields what is unusual about the node's messages, and so could be the cause of a failure."""
     names = {
         f'"{name}"'
         for message in record.messages
         if message.src == NODE and message.type in FIELDS
         for name in message.content.keys() - FIELDS[message.type].keys() - ENVELOPE_FIELDS
     }
-    fields = ", ".join(sorted(names))
-    return [f"{NODE} also sends {fields}. It must not expect that of its peers."] if names else []
+    if names:
+        yield f"{NODE} also sends {', '.join(sorted(names))}. It must not expect that of its peers."
+    votes, appends = dialect.empty_in_votes, dialect.empty_in_appends
+    if votes and appends and votes.at != appends.at:
+        yield (
+            f"With an empty log, {NODE} sends last_log_index={votes.at}, but "
+            f"prev_log_index={appends.at}. Its peers do the same."
+        )

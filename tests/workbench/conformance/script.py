@@ -29,6 +29,7 @@ from workbench.model.record import Record
 # In seconds
 NEVER = 1.5  # how long to watch for what must not happen
 PAUSE = 0.05  # lets a node with a thread for each message finish with one before the next
+SLACK = 0.3  # by which a busy machine may delay a message
 MIN_PATIENCE = 6.0  # how long to wait for what must happen
 
 SAMPLE_COUNT = 6  # the most entries that one test may send
@@ -297,6 +298,14 @@ class Script(Peers):
             f"another append_entries to {peer}",
         )
 
+    async def sends_heartbeats(self) -> None:
+        """The node sends to every peer before a follower like itself would have campaigned."""
+        start, timeout = now(), self.dialect.timeout or 0
+        for append in await asyncio.gather(*map(self.sends_to, self.peers)):
+            if append.time - start > timeout + SLACK:
+                text = f"Expected this sooner: {NODE} itself has campaigned after {timeout:.1f} s."
+                raise Stopped("failed", text, append)
+
     async def replicates(self, request: Request, *peers: str) -> int:
         """The node brings a write into the logs of these peers. Returns its index.
 
@@ -311,9 +320,20 @@ class Script(Peers):
 
         while missing := [peer for peer in peers if peer not in accepted()]:
             before = len(accepted()), progress()
-            what = f"an append_entries that gives {missing[0]} the write of {request.value}"
-            await self.expect(lambda: (len(accepted()), progress()) != before, what)  # noqa: B023
+            if not await self.wait(lambda: (len(accepted()), progress()) != before, self.patience):  # noqa: B023
+                raise self._not_replicated(request, missing[0])
         return accepted()[peers[0]]
+
+    def _not_replicated(self, request: Request, peer: str) -> Stopped:
+        for append in reversed(self.appends):
+            if append.dest == peer and append.index_of(request) and not self.matches(append):
+                log = f"has the terms {self.logs[peer]}" if self.logs[peer] else "is empty"
+                text = (
+                    f"Expected a prev_log_index and prev_log_term that match: {peer}'s log {log}."
+                )
+                return Stopped("failed", text, append)
+        what = f"an append_entries that gives {peer} the write of {request.value}"
+        return Stopped("failed", f"Expected {what}, but waited {self.patience:.0f} s in vain.")
 
     def release(self, *peers: str) -> None:
         """Lets these peers answer the delayed append_entries that `answers` now allows."""
