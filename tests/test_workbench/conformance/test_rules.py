@@ -61,6 +61,11 @@ def test_the_first_failure_of_a_mutant_names_its_rule(rule: why.SafetyRule, tmp_
     assert next(name for name in results if results[name] == "failed") == FIRST_FAILURES[rule.slug]
 
 
+def test_an_old_match_index_is_not_blamed_on_next_index(tmp_path: Path) -> None:
+    """One reply from n2 would derive a wrong next_index from it."""
+    assert [*problems(tmp_path, BUGS["match-index-is-reset"])] == ["match-index-is-reset"]
+
+
 def test_the_tests_are_in_the_order_of_their_chapters() -> None:
     """A prerequisite comes first in its chapter, because the others wait for it."""
     assert sorted(RULES, key=lambda rule: (rule.chapter, not rule.is_prerequisite)) == RULES

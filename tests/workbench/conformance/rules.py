@@ -559,9 +559,8 @@ async def lead_and_lose(n1: Script, acknowledged_by: list[str]) -> None:
 async def next_index_is_reset(n1: Script) -> None:
     """Each time a node becomes leader, next_index starts at the end of its log."""
     await lead_and_lose(n1, acknowledged_by=["n2"])
-    await n1.wins()
-    await n1.sends_to("n2")
-    await n1.replicates(n1.write(), "n2")
+    await n1.wins(followers=["n3", "n4"])
+    await n1.sends_to("n2")  # n2's old next_index lies beyond the end of the log
 
 
 # Chapter 4: committing. An entry is committed once no later leader can lack it.
@@ -641,7 +640,7 @@ async def resent_entry_counts_once(n1: Script) -> None:
     await n1.elect()
     first = n1.write(reaching=[])
     await n1.wait(lambda: len(n1.unanswered) >= 6, NEVER)
-    second = n1.write()
+    second = n1.write(reaching=[])
     await n1.pause()
     n1.answers = lambda append: not append.index_of(second)
     n1.release("n2")
@@ -662,7 +661,7 @@ async def commit_follows_the_majority(n1: Script) -> None:
         for write in [n1.write() for _ in range(8)]:  # so that n2's index has two digits
             await n1.replicates(write, "n2")
     await n1.passes_on(n1.write(reaching=[]))
-    last = n1.write()
+    last = n1.write(reaching=[])
     await n1.pause()
     n1.answers = lambda append: not append.index_of(last)
     n1.release("n2")
