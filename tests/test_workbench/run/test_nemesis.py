@@ -45,15 +45,31 @@ def test_partition_sizes_match_jepsen(kind: str) -> None:
         assert len({min(sides, key=len) for sides in partitions}) > 1 or size == 0 or count < 3
 
 
-@pytest.mark.parametrize("count", range(1, 10))
-def test_each_node_in_a_ring_hears_from_a_majority(count: int) -> None:
-    majority = count // 2 + 1
+@pytest.mark.parametrize("count", range(1, 6))
+def test_each_node_in_a_small_ring_hears_exactly_a_majority_of_its_own(count: int) -> None:
     for seed in range(30):
         hears = reachable("majorities-ring", count, seed)
-        assert all(node in hears[node] and len(hears[node]) >= majority for node in hears)
-        # At these sizes, every node hears from exactly a majority, and no two from the same one.
-        if 3 <= count <= 5:
-            assert {*map(len, hears.values())} == {majority} and len({*hears.values()}) == count
+        assert all(node in hears[node] and len(hears[node]) == count // 2 + 1 for node in hears)
+        assert len({*hears.values()}) == count or count < 3
+
+
+@pytest.mark.parametrize("count", range(6, 26))
+def test_each_node_in_a_large_ring_hears_a_random_majority_or_one_more(count: int) -> None:
+    majority = count // 2 + 1
+    rings = [reachable("majorities-ring", count, seed) for seed in range(30)]
+    for hears in rings:
+        assert all(node in hears[node] for node in hears)
+        assert {*map(len, hears.values())} <= {majority, majority + 1} - {count}
+    assert len({tuple(hears.values()) for hears in rings}) > 15
+
+
+@pytest.mark.parametrize("count", range(1, 26))
+def test_ring_is_one_way_only_on_three_nodes(count: int) -> None:
+    for seed in range(30):
+        hears = reachable("majorities-ring", count, seed)
+        links = {(node, peer) for node in hears for peer in hears[node] - {node}}
+        two_way = {(node, peer) for node, peer in links if (peer, node) in links}
+        assert two_way == (set() if count == 3 else links)
 
 
 def test_one_way_and_one_link_partitions_cut_the_expected_number_of_links() -> None:

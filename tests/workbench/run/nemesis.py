@@ -294,24 +294,29 @@ def _split(side: Sequence[str], other: Sequence[str]) -> Grudge:
 
 
 def _ring(nodes: Sequence[str]) -> Grudge:
-    """Lets each node hear only its neighbors on a ring (jepsen.nemesis/majorities-ring-perfect)."""
-    count = len(nodes)
-    majority = count // 2 + 1
-    windows = [[nodes[(i + j) % count] for j in range(majority)] for i in range(count)]
-    return {window[majority // 2]: set(nodes) - set(window) for window in windows}
+    """Lets each of up to five nodes hear exactly a majority: itself and its neighbours in a ring.
+
+    From three nodes on, no two of these majorities are equal. With three nodes, a node hears only
+    one of its neighbours, so the ring is one-way.
+    """
+    minority = (len(nodes) - 1) // 2
+    return _cut_ring(nodes, range(2, 2 + minority))
 
 
 def _stochastic_ring(nodes: Sequence[str], rng: random.Random) -> Grudge:
-    """Adds links between the least connected nodes until every node can reach a majority.
+    """Cuts the links that span random distances in a ring. A node hears a majority, or one more.
 
-    Follows jepsen.nemesis/majorities-ring-stochastic.
+    Links are cut in both directions, so a node can still get replies from a majority. Each distance
+    therefore costs a node two peers.
     """
-    hears = {node: {node} for node in nodes}
-    while True:
-        order = sorted(rng.sample(nodes, len(nodes)), key=lambda node: len(hears[node]))
-        node = order[0]
-        if len(hears[node]) > len(nodes) // 2:
-            return {node: set(nodes) - heard for node, heard in hears.items()}
-        other = next(other for other in order if other not in hears[node])
-        hears[node].add(other)
-        hears[other].add(node)
+    minority = (len(nodes) - 1) // 2
+    distances = rng.sample(range(1, minority + 1), minority // 2)
+    return _cut_ring(nodes, distances + [-distance for distance in distances])
+
+
+def _cut_ring(nodes: Sequence[str], offsets: Sequence[int]) -> Grudge:
+    """Makes each node drop the messages of the nodes that are `offsets` places ahead in a ring."""
+    return {
+        node: {nodes[(index + offset) % len(nodes)] for offset in offsets}
+        for index, node in enumerate(nodes)
+    }

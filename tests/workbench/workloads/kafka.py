@@ -1,37 +1,39 @@
-"""kafka: an append-only log of messages for each key.
+"""kafka: append-only logs, one per key, shared by all nodes.
 
-    {"type": "send", "key": "9", "msg": 4}
-    {"type": "send_ok", "offset": 0}
+    {"type": "send", "key": "4", "msg": 17}
+    {"type": "send_ok", "offset": 2}
 
-    {"type": "poll", "offsets": {"9": 0}}
-    {"type": "poll_ok", "msgs": {"9": [[0, 4], [1, 5]]}}
+    {"type": "poll", "offsets": {"4": 1, "6": 0}}
+    {"type": "poll_ok", "msgs": {"4": [[1, 16], [2, 17]], "6": [[0, 3]]}}
 
-    {"type": "commit_offsets", "offsets": {"9": 1}}
+    {"type": "commit_offsets", "offsets": {"4": 2, "6": 0}}
     {"type": "commit_offsets_ok"}
 
-    {"type": "list_committed_offsets", "keys": ["9"]}
-    {"type": "list_committed_offsets_ok", "offsets": {"9": 1}}
+    {"type": "list_committed_offsets", "keys": ["4", "6"]}
+    {"type": "list_committed_offsets_ok", "offsets": {"4": 2, "6": 0}}
 
-- send appends a message to a key's log and returns its offset. Offsets must
-  increase, but may have gaps.
-- poll returns [offset, message] pairs in log order, starting at the given offset
-  for each key. It may return as few as it likes, and may omit keys that have no
-  new messages.
-- commit_offsets records that the client has processed all messages up to and
-  including the given offsets.
-- list_committed_offsets returns the committed offsets. It may omit keys that have
-  none.
+Keys are strings, and messages are integers. No message is sent to the same key
+twice. An offset is a non-negative integer that orders a message within its log.
+Not every offset has to be used.
 
-The checker requires that:
+A send appends `msg` to a log, and returns the offset that the node chose for it.
+A poll reads each of the given logs from the given offset on, inclusive, and returns
+[offset, message] pairs in ascending order. It may stop before the end of a log, and
+may omit a key for which it has no messages.
 
-- Each offset of a key holds one message, and each message has one offset.
-- No poll skips a message or returns one from before the requested offset.
-- Every acknowledged message is eventually polled. At the end of the run all faults
-  stop, the nodes get 10 s to recover, and every client polls all keys from offset 0
-  for up to 10 s. To finish in time, polls must be fast or return many messages.
+After a poll, a client saves the highest offset that it got for each key with
+commit_offsets. list_committed_offsets returns the saved offsets, and omits keys that
+have none. These offsets must be integers, but do not otherwise affect the verdict.
 
-The results list two more operations: assign selects the keys that a client polls,
-and crash restarts a client (not a node).
+All nodes must agree on each log: no offset holds two messages, and no message has
+two offsets. A client's successive sends to a key must get increasing offsets. Its
+polls must neither skip nor repeat a message, so once a poll has passed an offset,
+no message may appear below it. A poll must not return a message that was never
+sent, or whose send got a definite error.
+
+No acknowledged message may be lost: some poll must return it. At the end of the run
+all faults stop, the nodes get 10 s to recover, and every client polls all logs from
+offset 0, until it has reached their ends or another 10 s have passed.
 """
 
 from __future__ import annotations
