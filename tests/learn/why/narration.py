@@ -20,16 +20,13 @@ MESSAGE_NAMES = {
 
 
 class Invariant(Enum):
-    """The properties that scenarios check, as the Raft paper states them (figure 3, section 8)."""
+    """The properties that scenarios check (the Raft paper's figure 3 and section 8)."""
 
-    ELECTION_SAFETY = "Election Safety: at most one leader can be elected in a given term."
-    STATE_MACHINE_SAFETY = (
-        "State Machine Safety: if a server has applied a log entry at a given index to its state "
-        "machine, no other server will ever apply a different log entry for the same index."
-    )
+    ELECTION_SAFETY = "Election Safety: no term has two leaders."
+    STATE_MACHINE_SAFETY = "State Machine Safety: all servers apply the same entry at each index."
     LINEARIZABILITY = (
-        "Linearizability: each operation appears to execute instantaneously, exactly once, at some "
-        "point between its invocation and its response."
+        "Linearizability: the replies are those of a single server that handles each request once, "
+        "while its client is waiting."
     )
 
 

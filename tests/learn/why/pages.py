@@ -167,7 +167,7 @@ def cells(view: ServerView | None) -> Iterator[Cell]:
 
 
 def render_sources(rule: SafetyRule) -> str:
-    """Renders the rule's quotation, and the code that implements it before and after mutation."""
+    """Renders the rule, its source, and the code that implements it before and after mutation."""
     (location, lines), *others = (locate(each, edit.old) for each, edit in rule.mutants.items())
     mutant = rule.mutants[rule.program]
     code = ""
@@ -175,8 +175,8 @@ def render_sources(rule: SafetyRule) -> str:
         uncommented = dedent(re.sub("  #.*", "", text))
         code += tag(name, escape(uncommented.strip()) or "(line removed)")
     location += "".join(f"; see also {other}" for other, _ in others)
-    quote = tag("blockquote", escape(rule.quote) + tag("cite", escape(rule.source)))
-    return tag("div", quote + tag("pre", code + tag("cite", location)), class_="sources")
+    statement = tag("p", escape(rule.statement) + tag("cite", f"See {escape(rule.source)}"))
+    return tag("div", statement + tag("pre", code + tag("cite", location)), class_="sources")
 
 
 def locate(program: ModuleType, text: str) -> tuple[str, str]:

@@ -35,8 +35,8 @@ class SafetyRule:
 
     slug: str  # the page is <slug>.html; the workbench's diagnostics link to it
     title: str
-    quote: str
-    source: str  # where the quote comes from
+    statement: str  # the rule, in our own words
+    source: str  # where the rule comes from
     # How to remove the rule from each program. The page shows only the first program.
     mutants: dict[ModuleType, Mutant]
 
@@ -105,9 +105,8 @@ ELECTIONS = [
     SafetyRule(
         slug="vote-once",
         title="A server votes at most once per term",
-        quote="""Each server will vote for at most one candidate in a given term, on a
-            first-come-first-served basis.""",
-        source="Raft paper, section 5.2",
+        statement="Within one term, only the first candidate that a server approves gets its vote.",
+        source="the Raft paper, section 5.2",
         mutants={
             simple_raft: Mutant('and self.voted_for in (None, request["candidate_id"])', ""),
             raft: Mutant("and self.voted_for in (None, candidate)", ""),
@@ -126,9 +125,9 @@ ELECTIONS = [
     SafetyRule(
         slug="majority-vote",
         title="A candidate needs votes from a majority",
-        quote="""A candidate wins an election if it receives votes from a majority of the servers
-            in the full cluster for the same term.""",
-        source="Raft paper, section 5.2",
+        statement="""To become leader, a candidate needs the votes of more than half of all servers,
+            its own included.""",
+        source="the Raft paper, section 5.2",
         mutants={
             simple_raft: Mutant("return node_count // 2 + 1", "return node_count // 2"),
             raft: Mutant("return node_count // 2 + 1", "return node_count // 2"),
@@ -148,9 +147,9 @@ ELECTIONS = [
     SafetyRule(
         slug="stale-vote",
         title="Votes from an earlier term do not count",
-        quote="""A candidate wins an election if it receives votes from a majority of the servers
-            in the full cluster for the same term.""",
-        source="Raft paper, section 5.2",
+        statement="""All the votes that elect a candidate must have been cast in the term that it
+            wants to lead.""",
+        source="the Raft paper, section 5.2",
         mutants={
             simple_raft: Mutant(
                 'if request["term"] != self.term:  # ignore a vote', "if False:  # ignore a vote"
@@ -172,9 +171,9 @@ ELECTIONS = [
     SafetyRule(
         slug="step-down",
         title="A leader steps down when it sees a later term",
-        quote="""If a candidate or leader discovers that its term is out of date, it immediately
-            reverts to follower state.""",
-        source="Raft paper, section 5.1",
+        statement="""A leader or a candidate becomes a follower as soon as any message shows it a
+            later term.""",
+        source="the Raft paper, section 5.1",
         mutants={
             simple_raft: Mutant("None\n            self.become_follower()", "None"),
             raft: Mutant('self.become_follower("saw a later term")', "pass"),
@@ -194,9 +193,9 @@ REPLICATION = [
     SafetyRule(
         slug="commit-before-reply",
         title="Only committed entries are applied",
-        quote="""When the entry has been safely replicated [...], the leader applies the entry to
-            its state machine and returns the result of that execution to the client.""",
-        source="Raft paper, section 5.3",
+        statement="""A leader applies an entry, and replies to its client, only after that entry is
+            committed.""",
+        source="the Raft paper, section 5.3",
         mutants={
             simple_raft: Mutant(
                 "self.last_applied < self.commit_index", "self.last_applied < self.last_index"
@@ -218,8 +217,9 @@ REPLICATION = [
     SafetyRule(
         slug="stale-term",
         title="Requests from an earlier term are rejected",
-        quote="If a server receives a request with a stale term number, it rejects the request.",
-        source="Raft paper, section 5.1",
+        statement="""A request whose term is lower than the receiver's is refused, and changes
+            nothing.""",
+        source="the Raft paper, section 5.1",
         mutants={
             simple_raft: Mutant('if request["term"] < self.term:', "if False:"),
             raft: Mutant(
@@ -239,9 +239,9 @@ REPLICATION = [
     SafetyRule(
         slug="log-matching",
         title="New entries must follow a matching entry",
-        quote="""If the follower does not find an entry in its log with the same index and term,
-            then it refuses the new entries.""",
-        source="Raft paper, section 5.3",
+        statement="""Each AppendEntries names the entry that precedes its own. A follower accepts
+            the message only if it has that entry, with that term.""",
+        source="the Raft paper, section 5.3",
         mutants={
             simple_raft: Mutant(
                 'self.log[prev_index]["term"] != request["prev_log_term"]', "False"
@@ -265,9 +265,9 @@ REPLICATION = [
     SafetyRule(
         slug="no-truncation",
         title="A follower truncates its log only on a conflict",
-        quote="""If an existing entry conflicts with a new one (same index but different terms),
-            delete the existing entry and all that follow it.""",
-        source="Raft paper, figure 2",
+        statement="""A follower cuts its log off only where the leader sends an entry of another
+            term for the same index.""",
+        source="the Raft paper, figure 2",
         mutants={
             simple_raft: Mutant(' and self.log[index]["term"] != entry["term"]', ""),
             raft: Mutant("not raft.matches_leader_at(entry.term, prev_index + offset + 1)", "True"),
@@ -287,9 +287,9 @@ REPLICATION = [
     SafetyRule(
         slug="follower-commit",
         title="A follower commits only entries known to match the leader's",
-        quote="""If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last
-            new entry).""",
-        source="Raft paper, figure 2",
+        statement="""A follower takes over the leader's commit index only as far as the message
+            reaches that carries it.""",
+        source="the Raft paper, figure 2",
         mutants={
             raft: Mutant("prev_index + len(entries)", "raft.log.last_index"),
         },
@@ -313,9 +313,9 @@ LEADER_COMPLETENESS = [
     SafetyRule(
         slug="election-restriction",
         title="Only a candidate with an up-to-date log gets votes",
-        quote="""The voter denies its vote if its own log is more up-to-date than that of the
-            candidate.""",
-        source="Raft paper, section 5.4.1",
+        statement="""A server votes only for a candidate whose log is no less up to date than its
+            own.""",
+        source="the Raft paper, section 5.4.1",
         mutants={
             simple_raft: Mutant(
                 'and self.is_up_to_date(request["last_log_term"], request["last_log_index"])', ""
@@ -334,10 +334,9 @@ LEADER_COMPLETENESS = [
     SafetyRule(
         slug="term-before-length",
         title="Logs are compared by last term, then by length",
-        quote="""If the logs have last entries with different terms, then the log with the later
-            term is more up-to-date. If the logs end with the same term, then whichever log is
-            longer is more up-to-date.""",
-        source="Raft paper, section 5.4.1",
+        statement="""Of two logs, the one that ends in the later term is ahead. Length decides only
+            between logs that end in one term.""",
+        source="the Raft paper, section 5.4.1",
         mutants={
             simple_raft: Mutant(
                 '(last_term, last_index) >= (self.log[-1]["term"], self.last_index)',
@@ -362,8 +361,9 @@ LEADER_COMPLETENESS = [
     SafetyRule(
         slug="commit-current-term",
         title="A leader counts replicas only for entries from its own term",
-        quote="Raft never commits log entries from previous terms by counting replicas.",
-        source="Raft paper, section 5.4.2",
+        statement="""A majority is enough to commit an entry only if the leader created it in its
+            current term. Older entries are committed along with such an entry.""",
+        source="the Raft paper, section 5.4.2",
         mutants={
             simple_raft: Mutant(" and is_from_this_term", ""),
             raft: Mutant(" and log[index].term == raft.term", ""),
@@ -388,9 +388,8 @@ PERSISTENCE = [
     SafetyRule(
         slug="vote-persisted",
         title="The vote survives a restart",
-        quote="""Persistent state on all servers: [...] votedFor, candidateId that received vote in
-            current term [...].""",
-        source="Raft paper, figure 2",
+        statement="A server keeps its vote on disk, and reads it back when it restarts.",
+        source="the Raft paper, figure 2",
         mutants={raft: Mutant("HardState(self.term, self.voted_for", "HardState(self.term, None")},
         consequence="A restarted server votes a second time, and two candidates win the same term.",
         story="""n1 and n3 cannot reach each other. n1 wins term 1 with n2's vote. n2 restarts, and
@@ -406,9 +405,8 @@ PERSISTENCE = [
     SafetyRule(
         slug="term-persisted",
         title="The term survives a restart",
-        quote="""Persistent state on all servers: [...] currentTerm, latest term server has seen
-            [...].""",
-        source="Raft paper, figure 2",
+        statement="A server keeps its term on disk, and reads it back when it restarts.",
+        source="the Raft paper, figure 2",
         mutants={raft: Mutant("HardState(self.term,", "HardState(0,")},
         consequence="Restarted servers reuse an old term, and elect a second leader for it.",
         story="""n1 is leader of term 1 and is cut off from the others, which then restart. Without
@@ -423,9 +421,9 @@ PERSISTENCE = [
     SafetyRule(
         slug="persist-before-send",
         title="State is saved before any message is sent",
-        quote="""Persistent state on all servers: (Updated on stable storage before responding to
-            RPCs)""",
-        source="Raft paper, figure 2",
+        statement="""A server writes its term, its vote and its log to disk before it sends a
+            message that depends on them.""",
+        source="the Raft paper, figure 2",
         mutants={
             raft: Mutant(
                 "later\n        self.save()", "later\n        self.node.after(TICK, self.save)"
@@ -446,9 +444,9 @@ CLIENTS = [
     SafetyRule(
         slug="read-index",
         title="A leader checks with a majority before serving a read",
-        quote="""[...] a leader must check whether it has been deposed before processing a
-            read-only request.""",
-        source="Raft paper, section 8",
+        statement="""Before a leader serves a read that is not in the log, a majority must confirm
+            that it still leads.""",
+        source="the Raft paper, section 8",
         mutants={raft: Mutant(" and unconfirmed[0].round <= confirmed_round", "")},
         consequence="A leader that does not know it has been deposed serves stale reads.",
         story="""n1 is leader of term 1 and is cut off. The others elect n2 for term 2, and n2
@@ -463,10 +461,9 @@ CLIENTS = [
     SafetyRule(
         slug="no-op-before-read",
         title="A new leader commits a no-op before serving reads",
-        quote="""[...] a leader must have the latest information on which entries are committed.
-            [...] Raft handles this by having each leader commit a blank no-op entry into the log
-            at the start of its term.""",
-        source="Raft paper, section 8",
+        statement="""A new leader does not know how much of its log is committed. It finds out by
+            committing an empty entry, and serves no read until then.""",
+        source="the Raft paper, section 8",
         mutants={
             raft: Mutant("max(self.raft.commit_index, self.no_op_index)", "self.raft.commit_index")
         },
@@ -483,9 +480,9 @@ CLIENTS = [
     SafetyRule(
         slug="exactly-once",
         title="A retried request takes effect only once",
-        quote="""If it receives a command whose serial number has already been executed, it
-            responds immediately without re-executing the request.""",
-        source="Raft paper, section 8",
+        statement="""Servers remember which requests they have applied. A copy of one gets the
+            earlier reply, and is not applied.""",
+        source="the Raft paper, section 8",
         mutants={raft: Mutant("self.sessions.remember(digest, index, encode(res))", "pass")},
         consequence="A retried write is applied twice, and undoes a later write.",
         story="""A client that gets no reply cannot know whether its request or the reply was lost,
@@ -501,8 +498,8 @@ CLIENTS = [
     SafetyRule(
         slug="definite-errors",
         title="A forwarded request never times out with a definite error",
-        quote="""A definite error means that the requested operation definitely did not (and never
-            will) happen.""",
+        statement="""A node may send a definite error only if the request has had no effect, and can
+            have none later.""",
         source="Maelstrom's protocol",
         mutants={
             raft: Mutant(
@@ -529,8 +526,9 @@ SNAPSHOTS = [
     SafetyRule(
         slug="snapshot-sessions",
         title="A snapshot includes the cached replies",
-        quote="In snapshotting, the entire current system state is written to a snapshot [...].",
-        source="Raft paper, section 7",
+        statement="""A snapshot holds everything that the entries before it have built, not only the
+            keys and values.""",
+        source="the Raft paper, section 7",
         mutants={raft: Mutant("list(self.sessions.replies.items())", "[]")},
         consequence="A server restored from a snapshot applies a retried write a second time.",
         story="""A server normally fills its reply cache by applying entries. n2 is cut off while
@@ -547,10 +545,9 @@ SNAPSHOTS = [
     SafetyRule(
         slug="stale-snapshot",
         title="A stale snapshot is ignored",
-        quote="""If instead the follower receives a snapshot that describes a prefix of its log
-            (due to retransmission or by mistake), then log entries covered by the snapshot are
-            deleted but entries following the snapshot are still valid and must be retained.""",
-        source="Raft paper, section 7",
+        statement="""A snapshot that ends before a follower's log does must not cost that follower
+            its later entries.""",
+        source="the Raft paper, section 7",
         mutants={
             raft: Mutant(
                 "self.commit_index:\n            return True",
@@ -578,9 +575,8 @@ PRE_VOTE = [
     SafetyRule(
         slug="pre-vote",
         title="A pre-vote does not count as a vote",
-        quote="""In the Pre-Vote algorithm, a candidate only increments its term if it first learns
-            from a majority of the cluster that they would be willing to grant the candidate their
-            votes [...].""",
+        statement="""Pre-votes from a majority only allow a server to start a new term. It must
+            still win the election of that term.""",
         source="Ongaro's thesis, section 9.6",
         mutants={
             raft: Mutant(

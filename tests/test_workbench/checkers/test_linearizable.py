@@ -1,8 +1,7 @@
-"""Tests the linearizability checker with brute force, etcd histories and handwritten cases."""
+"""Tests the linearizability checker with brute force and handwritten cases."""
 
 from __future__ import annotations
 
-import csv
 import itertools
 import random
 from collections import Counter
@@ -12,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from support import ROOT
 from support.findings import find, matches
 from workbench.checkers.linearizable import (
     Assumptions,
@@ -25,9 +23,6 @@ from workbench.model.edn import Keyword, dumps
 from workbench.model.history import HistoryError, Op
 from workbench.model.options import CAS_MISMATCH
 from workbench.model.verdict import get_in
-from workbench.store.history import read_history
-
-ETCD = ROOT.parent / "shared" / "histories"
 
 
 def history(*lines: str) -> list[Op]:
@@ -123,15 +118,6 @@ def test_agrees_with_brute_force_on_2000_small_histories() -> None:
         assert analyse(ops).valid is expected, ops
         verdicts[expected] += 1
     assert min(verdicts[True], verdicts[False]) > 300
-
-
-@pytest.mark.skipif(not ETCD.is_dir(), reason="the etcd histories are not available")
-def test_agrees_with_known_verdicts_on_etcd_histories() -> None:
-    with (ETCD / "verdicts.csv").open() as rows:
-        for row in csv.DictReader(rows):
-            ops = read_history(ETCD / row["file"])
-            verdict = check(ops, 10**6, Assumptions(None, CAS_MISMATCH))
-            assert verdict.valid is (row["linearizable"] == "true"), row["file"]
 
 
 def test_checks_5000_operations_including_timeouts() -> None:

@@ -1,4 +1,6 @@
-"""Checkers: pure functions from a history to a Verdict, ported from Maelstrom, Jepsen and Elle.
+"""Checkers: pure functions from a history to a Verdict.
+
+They reimplement the checkers of Maelstrom, Jepsen, Knossos and Elle; see the README's credits.
 
 Each workload has a module with a function `check(history, ...)`. That function needs nothing but
 the history, so `./maelstrom check` can also check histories that other tools recorded.
@@ -19,7 +21,7 @@ The other modules:
     raft      checks Raft's invariants against the messages between nodes
     clojure   Clojure's sort order and hash order, on which some of Jepsen's results depend
 
-The ports keep the quirks of the originals so that the verdicts agree. An anomaly that the original
-misses is reported as a warning, which does not affect the verdict. The few cases in which verdicts
-deliberately differ are listed in the workbench's README.
+The reimplementations keep the quirks of the originals so that the verdicts agree. An anomaly that
+the original misses is reported as a warning, which does not affect the verdict. The few cases in
+which verdicts deliberately differ are listed in the workbench's README.
 """

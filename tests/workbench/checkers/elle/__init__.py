@@ -1,4 +1,4 @@
-"""A port of Elle 0.2.2, Maelstrom's checker for transactions (https://github.com/jepsen-io/elle).
+"""A reimplementation of Elle 0.2.2, which checks transactions (https://github.com/jepsen-io/elle).
 
 Elle infers from a history which transactions must precede which others. A cycle of such
 dependencies is an anomaly, and its type determines the consistency models that the history violates
