@@ -20,7 +20,7 @@ dissertation. Part 2 has three things from the thesis: Pre-Vote, a leader that s
 cut off, and reads that skip the log. Its own additions are a measured election timeout, and a few
 lines for nodes that lose their disk.
 
-README.md has the store's guarantees and their limits.
+README.md has the store's guarantees, and tests/LIMITS.md their limits.
 """
 
 from __future__ import annotations

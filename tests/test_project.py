@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import tarfile
+import textwrap
 import unicodedata
 from collections.abc import Container
 from concurrent.futures import ThreadPoolExecutor
@@ -23,7 +24,7 @@ import pytest
 
 from raft import Map
 from support import ROOT
-from support.raft_variants import variant
+from support.raft_variants import BUGS, variant
 from support.terminal import ENVIRONMENT, maelstrom, runnable
 from tools.world import World
 from workbench.cli.flags import EXTENSION_FLAGS
@@ -127,13 +128,18 @@ def test_the_front_page_quotes_map_apply() -> None:
     assert all(line.strip() in source for line in quote.splitlines())
 
 
-def test_the_front_page_gives_the_lines_of_each_part() -> None:
-    lines = (ROOT / "raft.py").read_text().splitlines()
-    # Each part begins with a rule, one line above its title.
-    starts = [number for number, line in enumerate(lines) if re.match(r"# Part \d: ", line)]
-    ends = [*(start - 1 for start in starts[1:]), len(lines)]
-    rows = [f"[{a}-{b}](raft.py#L{a}-L{b})" for a, b in zip(starts, ends, strict=True)]
-    assert re.findall(r"^\| (\S+raft.py#\S+) \|", FRONT_PAGE, re.MULTILINE) == rows
+def test_the_front_pages_node_by_hand_keeps_its_value(folder: Path) -> None:
+    ((script, last_line),) = re.findall(r"```sh\n([^`]*)```\n\nThe last line is `(.*)`", FRONT_PAGE)
+    environment = {**os.environ, "PWD": str(folder)}
+    out = subprocess.check_output(["sh", "-ec", script], cwd=folder, env=environment, text=True)
+    assert '"txn_ok"' in out and out.splitlines()[-1] == last_line
+
+
+def test_the_front_pages_conformance_failure_is_real(tmp_path: Path) -> None:
+    program = variant(tmp_path, BUGS["one-vote-in-a-term"])
+    out = maelstrom(tmp_path, "conformance", "--bin", str(program), "--simulate", "--seed", "1")[1]
+    (example,) = re.findall(r"A failure looks like this:\n\n((?:    .*\n|\n)+)", FRONT_PAGE)
+    assert textwrap.dedent(example) in out
 
 
 @pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")
@@ -281,6 +287,7 @@ def test_make_real_expects_only_the_unreplicated_run_to_fail(
     invalid = 'case "$*" in *--unreplicated*) echo ":linearizable {:valid? false"; exit 1;; esac\n'
     fake = tmp_path / "fake" / "maelstrom"
     fake.parent.mkdir()
+    invalid += 'case "$*" in *kill*) exit 255;; esac\n'  # Maelstrom 0.2.4 has no such fault
     fake.write_text(f"#!/bin/sh\n{invalid * detects_anomaly}echo 'Everything looks good!'\n")
     fake.chmod(0o755)
     if detects_anomaly:

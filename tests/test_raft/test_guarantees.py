@@ -35,24 +35,26 @@ def contents(cluster: RaftCluster) -> list[dict[Any, Any]]:
     return [dict(server.state_machine.map) for server in cluster.servers.values()]
 
 
-def test_each_number_in_the_readmes_table_is_that_of_its_constant() -> None:
-    readme = (ROOT / "README.md").read_text("utf-8")
-    table = readme[readme.index("| Guarantee |") :].partition("\n\n")[0]
+def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
+    page = (ROOT / "tests" / "LIMITS.md").read_text("utf-8")
     writes = raft.SESSION_WINDOW // (raft.REPLY_OVERHEAD + len(encode(WRITE_OK)))
     commits = math.ceil(math.log(raft.MIN_TIMEOUT / raft.MAX_TIMEOUT, raft.DECAY))
     assert raft.MAX_VALUE_SIZE == raft.MAX_REQUEST_SIZE
     for phrase in (
-        f"under {raft.MAX_TIMEOUT:g} s",
-        f"committed ({commits} at most)",
-        f"{raft.MAX_REQUEST_SIZE / 1e3:g} kB of ASCII JSON and {raft.MAX_NESTING} levels",
+        f"less than {raft.MAX_TIMEOUT:g} s",
+        f"after {commits} commits",
+        f"{raft.MAX_REQUEST_SIZE / 1e3:g} kB of JSON",
+        f"{raft.MAX_NESTING} levels",
         f"{raft.MAX_TXN_LENGTH:,} operations and {raft.MAX_REPLY_SIZE / 1e3:g} kB",
-        f"last {raft.SESSION_WINDOW / 1e6:g} MB of replies ({writes // 1000},000 writes)",
+        f"last {raft.SESSION_WINDOW / 1e6:g} MB of replies, which is about {writes // 1000},000",
         f"over {(raft.MAX_INTEGER_KEY - 1).bit_length()} bits",
         f"sum of {raft.SNAPSHOT_THRESHOLD / 1e6:g} MB",
+        # These describe our tests and measurements, and not the store's constants.
+        *("under 8 s", "130 MB", "0.8 s", "7 and 13 times", "figure 8"),
     ):
-        assert f" {phrase}" in table
-        table = table.replace(phrase, "")
-    assert not re.findall(r"\d+", re.sub("`.*?`", "", table)), "a number has no constant"
+        assert f" {phrase}" in page
+        page = page.replace(phrase, "")
+    assert not re.findall(r"\d+", re.sub("`.*?`", "", page)), "a number has no constant"
 
 
 # No request can take the cluster down

@@ -1,7 +1,8 @@
 """`make real`: tests raft.py on the real Maelstrom, and never on the workbench.
 
-It runs the README's lin-kv commands, and both transaction workloads under partitions. The exit
-status is 0 if each has the expected verdict: invalid with --unreplicated, and otherwise valid.
+It runs the README's lin-kv commands, except those that need the workbench, and both transaction
+workloads under partitions. The exit status is 0 if each has the expected verdict: invalid with
+--unreplicated, and otherwise valid.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import subprocess
 import sys
 
 from support import ROOT
+from workbench.cli.flags import first_extension
 
 UNREPLICATED = " -- --unreplicated"
 TRANSACTIONS = [
@@ -31,6 +33,7 @@ def commands() -> list[str]:
     """Returns the arguments of each test."""
     readme = re.sub(r" \\\n +", " ", (ROOT / "README.md").read_text("utf-8"))
     found = re.findall(r"\./maelstrom (test -w lin-kv [^`\n]*)", readme)
+    found = [each for each in found if not first_extension(shlex.split(each.partition(" -- ")[0]))]
     with_raft = [each.removesuffix(UNREPLICATED) for each in found if UNREPLICATED in each]
     return [*found, *with_raft, *TRANSACTIONS]
 
