@@ -41,6 +41,12 @@ def test_a_test_that_cannot_reach_its_rule_is_undecided(tmp_path: Path) -> None:
     assert status == 2 and "1 undecided" in out
 
 
+def test_entries_that_hide_their_values_are_no_failure(tmp_path: Path) -> None:
+    hidden = {'"op": op,': '"op": {"hex": json.dumps(op).encode().hex()},'}
+    status, out = conformance(tmp_path, hidden, "--simulate --chapter 3")
+    assert status == 2 and "cannot find 9001" in out
+
+
 def test_a_failed_prerequisite_is_the_only_failure_of_its_chapter(tmp_path: Path) -> None:
     status, out = conformance(tmp_path, BUGS["majority-wins"], "--simulate")
     assert status == 1 and "Chapter 2: 15 of 15" in out and "The others" not in out

@@ -583,7 +583,7 @@ async def half_does_not_commit(n1: Script) -> None:
 
 @rule(4, "5.3")
 async def leader_announces_the_commit(n1: Script) -> None:
-    """leader_commit is the leader's commit index, and tells the followers what they may apply."""
+    """leader_commit is the leader's commit index, so that followers know what they may apply."""
     await n1.elect()
     with given():
         index = await n1.replicates(write := n1.write(), "n2", "n3")

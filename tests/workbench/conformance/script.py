@@ -332,6 +332,10 @@ class Script(Peers):
                     f"Expected a prev_log_index and prev_log_term that match: {peer}'s log {log}."
                 )
                 return Stopped("failed", text, append)
+        entries = [append.body["entries"] for append in self.appends]
+        if any(entries) and not self.dialect.samples and not values_in(entries):
+            text = f"{NODE} sent entries, but the tests cannot find {request.value} in them."
+            return Stopped("undecided", text)
         what = f"an append_entries that gives {peer} the write of {request.value}"
         return Stopped("failed", f"Expected {what}, but waited {self.patience:.0f} s in vain.")
 
