@@ -149,14 +149,14 @@ def test_the_go_example_works(tmp_path: Path) -> None:
     (tmp_path / "main.go").write_text(text)
     if subprocess.run(build, shell=True, cwd=tmp_path, capture_output=True).returncode:
         pytest.skip("cannot download Maelstrom's Go library")
-    args = f"test -w echo --bin {tmp_path / 'node'} --node-count 1 --time-limit 0.1"
+    args = f"test -w echo --bin {tmp_path / 'node'} --node-count 1 --time-limit 0.1 --seed 1"
     status, out, _ = maelstrom(tmp_path, *args.split(), "--operations", '[0 0 :echo "a"]')
     assert status == 0, out
 
 
 @pytest.mark.skipif(not shutil.which("node"), reason="Node.js is not installed")
 def test_the_javascript_example_works(tmp_path: Path) -> None:
-    args = f"test -w echo --bin {ROOT}/tests/nodes/echo.js --node-count 1 --time-limit 0.1"
+    args = f"test -w echo --bin {ROOT}/tests/nodes/echo.js --node-count 1 --time-limit 0.1 --seed 1"
     status, out, _ = maelstrom(tmp_path, *args.split(), "--operations", '[0 0 :echo "a"]')
     assert status == 0, out
 
@@ -249,7 +249,7 @@ def test_make_test_explains_an_unusable_python_and_leaves_no_venv(
 
 
 def test_make_run_needs_no_packages(tmp_path: Path) -> None:
-    out = make(tmp_path, "run", "ARGS=--simulate")
+    out = make(tmp_path, "run", "ARGS=--simulate --seed 1")
     assert out.startswith("./maelstrom test -w lin-kv") and "Everything looks good!" in out
     assert not (tmp_path / ".venv").exists()
 

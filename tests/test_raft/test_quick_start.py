@@ -1,4 +1,4 @@
-"""Runs the README's first command as written: real processes, in real time."""
+"""Runs the README's first command as written, plus a seed: real processes, in real time."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def test_the_first_command_in_the_readme_passes(tmp_path: Path) -> None:
     assert "raft.py" in args and "--simulate" not in args
     (tmp_path / "raft.py").symlink_to(ROOT / "raft.py")
     # On an overloaded machine, a run may end before each kind of operation has succeeded.
-    for _attempt in range(MAX_RUNS):
-        status, out, _ = maelstrom(tmp_path, *args, MAELSTROM_REPORT="yes")
+    for seed in range(MAX_RUNS):
+        status, out, _ = maelstrom(tmp_path, *args, f"--seed={seed}", MAELSTROM_REPORT="yes")
         run = read_run(tmp_path / "store" / "latest")
         assert run.validity("workload") is not False and not run.metadata.early_end, out
         if run.validity("stats"):

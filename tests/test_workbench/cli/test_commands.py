@@ -111,7 +111,7 @@ def test_jepsen_log_contains_the_output_and_the_results(folder: Path) -> None:
 
 
 def test_quiet_prints_one_line(folder: Path) -> None:
-    args = "test -w echo --node-count 1 --simulate --time-limit 1 --search 0 --quiet --bin"
+    args = "test -w echo --node-count 1 --simulate --seed 1 --time-limit 1 --search 0 --quiet --bin"
     nodes = ROOT / "tests" / "nodes"
     assert maelstrom(folder, *args.split(), str(nodes / "echo.py"))[:2] == (0, "valid\n")
     status, out, _ = maelstrom(folder, *args.split(), str(nodes / "counter.py"))
@@ -138,8 +138,7 @@ def test_verbose_prints_all_operations_and_the_results(
 
 
 def test_a_trial_can_be_valid_without_an_ok_operation() -> None:
-    args = ["test", "--bin", str(ROOT / "raft.py"), "--node-count", "1", "--simulate"]
-    args += ["--time-limit", "2"]
+    args = ["test", *RAFT, "--simulate", "--time-limit", "2"]
     assert cli.main([*args, "--operations", "[1.5 0 :read [0 nil]]"]) == 0
     assert cli.main([*args, "--rate", "0", "--trial"]) == 0
     assert cli.main([*args, "--rate", "0"]) != 0
@@ -199,6 +198,7 @@ node.main()
 def test_each_node_has_a_data_dir_that_survives_kills(mode: str, folder: Path) -> None:
     program = runnable(folder / "program.py", COUNTS_STARTS)
     args = ["test", "-w", "echo", "--bin", str(program), mode, "--node-count=2", "--time-limit=1"]
+    args += ["--seed=1"]
     environment: dict[str, Any] = {"PYTHONPATH": str(ROOT), "MAELSTROM_DATA_DIR": str(folder)}
     maelstrom(folder, *args, "--nemesis=kill", "--kill-targets=all", **environment)
     for node in ("n0", "n1"):

@@ -16,7 +16,7 @@ from workbench.conformance.dialect import Dialect
 
 def conformance(folder: Path, program: Path | Edits, args: str) -> tuple[int, str]:
     path = program if isinstance(program, Path) else variant(folder, program)
-    return maelstrom(folder, "conformance", "--bin", str(path), *args.split())[:2]
+    return maelstrom(folder, "conformance", "--bin", str(path), "--seed=1", *args.split())[:2]
 
 
 def test_a_real_process_passes_or_fails_one_test(tmp_path: Path) -> None:

@@ -264,7 +264,7 @@ def echo(msg):
     node.reply(msg, {{"type": "echo_ok", "echo": "x"}})
 """),
     )
-    args = f"test -w echo --simulate --node-count 1 --time-limit 1 --bin {program}"
+    args = f"test -w echo --simulate --seed 1 --node-count 1 --time-limit 1 --bin {program}"
     status, out, _ = maelstrom(tmp_path, *args.split(), "--operations", '[0 0 :echo "x"]')
     assert status == 0, out
 

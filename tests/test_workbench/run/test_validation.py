@@ -49,6 +49,7 @@ for line in sys.stdin:
 """
 # Use --operations rather than --rate, so that both echoes are sent even on a slow machine.
 TWO_ECHOES = (
+    "--seed=1",
     "--time-limit",
     "0.1",
     "--concurrency",
@@ -207,5 +208,5 @@ sleep 1000
     monkeypatch.setattr(
         Progress, "on_message", lambda _, event, msg: has_sent.set() if msg["src"] == "n1" else None
     )
-    assert cli.main(["test", "-w", "echo", "--bin", str(node), "--node-count", "2"]) == 255
+    assert cli.main(["test", "-w", "echo", "--bin", str(node), "--node-count=2", "--seed=1"]) == 255
     find(saved_findings(tmp_path), "message-before-init", nodes=["n0"], sender="n1")

@@ -196,7 +196,9 @@ def test_a_starved_trial_is_kept_only_if_no_timing_can_explain_its_failure(
 
 def test_a_trial_whose_nodes_do_not_start_is_discarded(tmp_path: Path) -> None:
     node = runnable(tmp_path / "node", "#!/bin/sh\nexit 1\n")
-    assert run_trial(flags.parse(["--bin", str(node)]), tmp_path / "trial") == "discarded"
+    assert (
+        run_trial(flags.parse(["--bin", str(node), "--seed=1"]), tmp_path / "trial") == "discarded"
+    )
 
 
 def test_workers_survive_the_death_of_an_idle_worker(tmp_path: Path) -> None:

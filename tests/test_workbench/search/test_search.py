@@ -1,4 +1,8 @@
-"""The search as a user sees it: these tests run `./maelstrom test` in a subprocess."""
+"""The search as a user sees it: these tests run `./maelstrom test` in a subprocess.
+
+The seed fixes the original test, but not the search, whose trials finish in any order. So no test
+may assert which counterexample it reaches.
+"""
 
 from __future__ import annotations
 
@@ -89,6 +93,7 @@ def start() -> Iterator[Start]:
                     "-u",
                     ROOT / "maelstrom",
                     "test",
+                    "--seed=1",
                     *flags.split(),
                     "--bin",
                     str(node),
@@ -257,9 +262,10 @@ def test_a_counterexample_fails_a_run_whose_test_has_passed(tmp_path: Path, star
     output = process.communicate()[0]
     assert process.returncode == 1 and output.splitlines()[-1].startswith("Analysis invalid!")
     assert output.count(SEARCHING) == 1 and "The test itself passed" in output
-    find(saved_findings(tmp_path), "counterexample", node_count=[1, 3])
 
     run = tmp_path / "store" / "latest"
+    count = read_run(run / "counterexample").options.node_count
+    find(saved_findings(tmp_path), "counterexample", node_count=[count, 3] if count < 3 else None)
     record = read_run(run)
     assert (record.valid, record.validity("workload")) == (False, True)
     for report in (run / "report.html").read_text(), page.write(run).read_text():

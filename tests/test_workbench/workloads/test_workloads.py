@@ -110,7 +110,7 @@ def test_a_new_workload_needs_only_one_file(tmp_path: Path) -> None:
 
     def output_of(program: str) -> str:
         runnable(tmp_path / "locker.py", program)
-        command = [sys.executable, "maelstrom", *args.split()]
+        command = [sys.executable, "maelstrom", *args.split(), "--seed=1"]
         done = subprocess.run(
             command, cwd=tmp_path, env=ENVIRONMENT, capture_output=True, text=True
         )
