@@ -114,7 +114,7 @@ class Node:
 
     def log(self, text: object) -> None:
         """Writes a line to stderr, which Maelstrom saves in node-logs/."""
-        with suppress(OSError, ValueError):  # stderr is closed
+        with suppress(AttributeError, OSError, ValueError):  # stderr is None, or closed
             sys.stderr.write(f"{text}\n")
 
     @overload
@@ -216,6 +216,8 @@ class Node:
     def main(self) -> None:
         """Handles messages until stdin closes. From now on, print() writes to stderr."""
         sys.stdout.flush()
+        if sys.stderr is None:  # it is closed, and the next file would take its descriptor
+            sys.stderr = open(os.devnull, "w")  # noqa: SIM115
         self._stdout = os.dup(1)
         os.dup2(2, 1)  # loggers and child processes write to stderr too
         sys.stdout = sys.stderr
@@ -227,9 +229,10 @@ class Node:
                 if b"\n" in chunk:
                     lines, _, unread = unread.rpartition(b"\n")
                     self._turn(self._receive, lines)
-            self._turn(self._receive, unread)  # the last line may lack its newline
-            while self._requested_turn.action:  # a drained handler has work left, such as a reply
-                self._turn(self._requested_turn.cancel)
+            with self.lock:  # or the timer thread could be about to request the next turn
+                self._turn(self._receive, unread)  # the last line may lack its newline
+                while self._requested_turn.action:  # a drained handler has work left
+                    self._turn(self._requested_turn.cancel)
         if self._early:
             self.log("stdin closed before an init message arrived, so no request was handled")
 
@@ -248,7 +251,7 @@ class Node:
     def request_turn(self) -> None:
         """Asks for another turn soon after this one, in which a drained handler can continue.
 
-        Such turns go on after stdin has closed, so do not use them to wait for a message.
+        Such turns go on after stdin has closed, so they must not wait for a message or a timer.
         """
         self._is_turn_requested = True
 
@@ -434,6 +437,7 @@ class Node:
     def _exit(self, error: BaseException) -> NoReturn:
         """Exits without writing this turn's output, which may depend on state that is not saved."""
         if isinstance(error, KeyboardInterrupt):
+            self.lock.acquire()  # for good, or the timer thread could save a half-updated state
             raise error
         try:
             if isinstance(error, SystemExit) and isinstance(error.code, str):

@@ -39,8 +39,9 @@ from enum import Enum, auto
 from functools import partial
 from hashlib import blake2b
 from itertools import chain, count
+from os.path import realpath, samestat
 from pathlib import Path
-from typing import Any, BinaryIO, NamedTuple, Protocol, TypeVar
+from typing import IO, Any, NamedTuple, Protocol, TypeVar
 from zlib import crc32
 
 from node import Action, Body, Message, Node, RPCError, encode, shorten
@@ -991,6 +992,7 @@ class Pacer:
         self.heard_at = self.node.now()  # when the follower last replied
         self.sent_at = -math.inf  # when the last message was sent
         self.sent_round = 0  # and in which round
+        self.sent_timeout = MIN_TIMEOUT  # and with which election timeout
         self.data_round = 0  # the round of the last data
         self.data_index = 0  # where the log ended then
         self.data_reached_end = True  # whether the data went that far
@@ -1000,6 +1002,7 @@ class Pacer:
         due, log = self.due(leader, progress), self.raft.log
         if due is not Due.NOTHING:
             self.sent_at, self.sent_round = self.node.now(), leader.round
+            self.sent_timeout = self.raft.timer.timeout
         if due is Due.DATA:
             prev_index = leader.prev_index(progress)
             end = prev_index + len(log.after(prev_index, MESSAGE_SIZE))
@@ -1009,7 +1012,8 @@ class Pacer:
 
     def due(self, leader: Leader, progress: Progress) -> Due:
         pause, timeout = self.node.now() - self.sent_at, self.raft.timer.timeout
-        is_heartbeat_due = pause >= timeout / HEARTBEATS_PER_TIMEOUT
+        # If the timeout has been raised since the last message, the follower still has the old one.
+        is_heartbeat_due = pause >= min(timeout, self.sent_timeout) / HEARTBEATS_PER_TIMEOUT
         reads, last_index = leader.unconfirmed_reads, self.raft.log.last_index
         has_new_read = bool(reads) and reads[-1].round > self.sent_round
 
@@ -1421,7 +1425,8 @@ class Forwarder:
 
     def forward_requests(self, raft: Raft) -> None:
         """Forwards the waiting requests. A new leader also gets those that may have been lost."""
-        leader = raft.role.leader
+        # Until the snapshot is restored, every write would look too old to `Sessions`.
+        leader = raft.role.leader if raft.last_applied >= raft.log.base else None
         is_new_leader = self.destination != (raft.term, leader)
         self.destination = raft.term, leader
         if leader is None:
@@ -1541,8 +1546,8 @@ class RecordFile:
     assumes that an overwrite within one sector leaves the old or the new bytes.
     """
 
-    def __init__(self, file: BinaryIO) -> None:
-        self.file = file
+    def __init__(self, path: Path, mode: str) -> None:
+        self.path, self.file = path, open_locked(path, mode)
         self.length, self.crc = len(self.length_line(0)), 0  # after the last record
         self.stated_length = self.length  # what the first line said when the file was read
 
@@ -1590,13 +1595,17 @@ class RecordFile:
     def sync(self) -> None:
         sync(self.file.fileno())
         self.write(self.length_line(self.length), 0)
-        if os.fstat(self.file.fileno()).st_nlink == 0:
-            raise OSError("it was removed while the node was running")
+        if not (self.path.exists() and samestat(os.stat(self.path), os.fstat(self.file.fileno()))):
+            raise OSError("it was removed or replaced while the node was running")
 
     def write(self, data: bytes, offset: int) -> None:
         while data:  # on a full disk, a write may be partial
             written = os.pwrite(self.file.fileno(), data, offset)
             data, offset = data[written:], offset + written
+
+    def rename(self, path: Path) -> None:
+        os.rename(self.path, path)
+        self.path = path
 
     def close(self) -> None:
         self.file.close()
@@ -1630,7 +1639,7 @@ class FileStorage(Storage):
             self.lock()
             if not self.exists():
                 return None
-            file = RecordFile(open(self.path, "r+b"))  # noqa: SIM115
+            file = RecordFile(self.path, "r+b")
             state, log = self.parse(file.read())
             file.settle_last_record()
             sync_folder(self.path.parent)  # the last process may have been killed after a rename
@@ -1644,8 +1653,8 @@ class FileStorage(Storage):
         for ancestor in folder.parents:
             if os.access(ancestor, os.R_OK | os.W_OK):  # a node may have created a folder in it
                 sync_folder(ancestor)
-        self.lock_file = open(self.path.with_suffix(".lock"), "ab")  # noqa: SIM115
-        fcntl.flock(self.lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        # The node's file is locked too, in case this one is deleted. But it may not exist yet.
+        self.lock_file = open_locked(self.path.with_suffix(".lock"), "ab")
 
     def exists(self) -> bool:
         """Whether the node has a file. Unlike Path.exists, this never hides an error."""
@@ -1700,7 +1709,7 @@ class FileStorage(Storage):
     def create_new_file(self) -> RecordFile:
         if self.new_file:
             self.new_file.close()  # its snapshot was abandoned
-        file = RecordFile(open(self.new_path, "wb"))  # noqa: SIM115
+        file = RecordFile(self.new_path, "wb")
         file.append(self.header)
         return file
 
@@ -1711,7 +1720,7 @@ class FileStorage(Storage):
         file.append(self.changes(state, log, after=log.snapshot.last.log_index))
         if self.file is None and self.exists():
             self.set_damaged_file_aside()
-        os.rename(self.new_path, self.path)
+        file.rename(self.path)
         sync_folder(self.path.parent)
         if self.file:
             self.node.in_background(self.file.close)  # frees its blocks, which can take long
@@ -1733,6 +1742,13 @@ class FileStorage(Storage):
         except OSError as error:
             hint = "Check that the disk works, has space, and is writable. Then restart the node."
             raise SystemExit(f"{self.path} cannot be used: {error}. {hint}") from None
+
+
+def open_locked(path: Path, mode: str) -> IO[bytes]:
+    """Opens and locks a file. Raises BlockingIOError if another process has locked it."""
+    file = open(path, mode)  # noqa: SIM115
+    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    return file
 
 
 def sync(descriptor: int) -> None:
@@ -1894,6 +1910,8 @@ class Startup:
         raft = self.server.start(storage, *stored)
         if not self.node.other_node_ids:
             raft.become_pre_candidate()  # a node that is alone has no leader to wait for
+            while raft.last_applied < raft.log.last_index:  # and no heartbeats to send meanwhile
+                raft.end_turn()
 
     def on_damage(self, problem: str) -> None:
         if not self.node.other_node_ids:
@@ -2181,6 +2199,20 @@ def configure_gc() -> None:
     gc.set_threshold(20_000, 1, 1_000_000)
 
 
+def data_folder(text: str) -> Path:
+    """Returns the absolute path of a --data-dir. Exits if a later start could mistake it."""
+    hint = 'Pass an absolute path, such as --data-dir "$PWD/data"'
+    if not text:  # as from a shell variable that is not set
+        raise SystemExit(f"--data-dir or $MAELSTROM_DATA_DIR is empty. {hint}, or --in-memory.")
+    temporary_folders = "/tmp", os.environ.get("TMPDIR") or "/tmp"
+    if not Path(text).is_absolute() and os.getcwd() in map(realpath, temporary_folders):
+        raise SystemExit(
+            f"--data-dir {text} is relative, and the node runs in {os.getcwd()}, as it does under "
+            f"Maelstrom. A later run would find this one's files there. {hint}."
+        )
+    return Path(text).absolute()
+
+
 def main() -> None:
     parser = ArgumentParser(description="Runs one node of the key-value store. See README.md.")
     add = parser.add_argument
@@ -2196,7 +2228,7 @@ def main() -> None:
         "is $MAELSTROM_DATA_DIR. Without either, the state is in memory only",
     )
     add("--in-memory", action="store_true", help="write no files, even if a folder is given")
-    parser.set_defaults(data_dir=os.environ.get("MAELSTROM_DATA_DIR") or None)
+    parser.set_defaults(data_dir=os.environ.get("MAELSTROM_DATA_DIR"))
     args = parser.parse_args()
     configure_gc()
 
@@ -2207,8 +2239,7 @@ def main() -> None:
     elif args.in_memory or args.data_dir is None:
         Startup(ReplicatedServer(node), folder=None)
     else:
-        # Maelstrom starts nodes in a temporary folder, but leaves $PWD as the user had it.
-        Startup(ReplicatedServer(node), Path(os.environ.get("PWD", "."), args.data_dir).absolute())
+        Startup(ReplicatedServer(node), data_folder(args.data_dir))
     node.main()
 
 

@@ -518,7 +518,8 @@ def test_an_rpc_that_cannot_be_sent_leaves_nothing_behind() -> None:
 class NodeProcess:
     """A node in a subprocess, driven through stdin and stdout as Maelstrom would."""
 
-    def __init__(self, program: str) -> None:
+    def __init__(self, program: str, prepare: Callable[[], object] | None = None) -> None:
+        """`prepare` runs in the child process before Python starts."""
         self.stderr = tempfile.TemporaryFile()  # noqa: SIM115 (a full pipe would block the node)
         start = "import logging, os, signal, subprocess, sys\nfrom node import *\n"
         start += "signal.alarm(60)\n"  # kill the node if it hangs, so that the test fails
@@ -529,6 +530,7 @@ class NodeProcess:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self.stderr,
+            preexec_fn=prepare,
         )
 
     def send(self, *lines: bytes, end: bytes = b"\n") -> None:
@@ -625,6 +627,69 @@ def test_a_fatal_error_is_logged_before_the_node_exits(failure: str) -> None:
         status, _, stderr = child.close()
         assert status == 1 and stderr.endswith("\nexiting; this turn sent nothing\n")
         assert "ZeroDivisionError" in stderr or "SystemExit" in stderr
+
+
+def test_no_turn_follows_one_that_ctrl_c_has_interrupted() -> None:
+    """It would save a half-updated state. The timer thread needs the lock for a turn."""
+    program = """
+import threading
+signal.signal(signal.SIGINT, signal.default_int_handler)
+node.on("x", lambda msg: (node.reply(msg, {}), signal.raise_signal(signal.SIGINT)))
+def try_the_lock():
+    node.log("free" if node.lock.acquire(timeout=0.1) else "held")
+thread = threading.Thread(target=try_the_lock)
+node.main, main = lambda: (main(), thread.start(), thread.join()), node.main
+"""
+    with running(program) as child:
+        child.send(line(type="x", msg_id=2))
+        assert child.close() == (0, b"", "held\n")
+
+
+def test_requested_turns_are_finished_when_stdin_ends() -> None:
+    """The timer thread would replace the requested turn just as the main thread looks at it."""
+    program = """
+import threading
+is_replacing, turn, after = threading.Event(), node._turn, node.after
+is_main = lambda: threading.current_thread() is threading.main_thread()
+requests, turns_after_the_end = [], []
+
+def work():
+    if len(turns_after_the_end) == 5:
+        node.reply(requests.pop(), {})
+    elif requests:
+        node.request_turn()
+    if turns_after_the_end:
+        turns_after_the_end.append(1)
+
+def slow_turn(action, *args):
+    if args == (b"",):
+        turns_after_the_end.append(1)
+    turn(action, *args)
+    if args == (b"",):
+        is_replacing.wait(1)
+
+def slow_after(*args):
+    if turns_after_the_end and not is_main():
+        is_replacing.set()
+        threading.Event().wait(1)
+    return after(*args)
+
+node._turn, node.after = slow_turn, slow_after
+node.on("x", requests.append)
+node.on_drained(work)
+"""
+    with running(program) as child:
+        child.send(line(type="x", msg_id=2))
+        assert b'"in_reply_to":2' in child.close()[1]
+
+
+def test_with_stderr_closed_a_node_serves_and_discards_its_log() -> None:
+    handler = "lambda msg: (node.log('a'), print('b'), os.write(2, b'c'), node.reply(msg, {}))"
+    program = f"node = Node()\nnode.log('early')\nnode.on('x', {handler})"
+    child = NodeProcess(program, prepare=lambda: os.close(2))
+    child.send(line(**INIT, msg_id=1), line(type="x", msg_id=2))
+    assert [child.body(), child.body()][1] == {"in_reply_to": 2}
+    assert child.close() == (0, b"", "")
 
 
 def test_blocking_handlers_can_call_sync_rpc_concurrently() -> None:

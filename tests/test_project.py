@@ -130,8 +130,7 @@ def test_the_front_page_quotes_map_apply() -> None:
 
 def test_the_front_pages_node_by_hand_keeps_its_value(folder: Path) -> None:
     ((script, last_line),) = re.findall(r"```sh\n([^`]*)```\n\nThe last line is `(.*)`", FRONT_PAGE)
-    environment = {**os.environ, "PWD": str(folder)}
-    out = subprocess.check_output(["sh", "-ec", script], cwd=folder, env=environment, text=True)
+    out = subprocess.check_output(["sh", "-ec", script], cwd=folder, text=True)
     assert '"txn_ok"' in out and out.splitlines()[-1] == last_line
 
 

@@ -130,12 +130,6 @@ class Folder:
     def sync(self) -> None:
         self.listings: list[dict[str, File | Folder]] = [self.children]  # any one may survive
 
-    def count_links(self, file: File) -> int:
-        children = self.children.values()
-        return sum(
-            it.count_links(file) if isinstance(it, Folder) else it is file for it in children
-        )
-
     def freeze(self) -> FrozenFolder:
         return FrozenFolder(
             frozenset(
@@ -270,7 +264,11 @@ class Disk:
 
     def fstat(self, descriptor: int) -> SimpleNamespace:
         self.before("fstat")
-        return SimpleNamespace(st_nlink=self.root.count_links(self.file(descriptor)))
+        return SimpleNamespace(st_dev=0, st_ino=id(self.file(descriptor)))
+
+    def stat(self, path: Path) -> SimpleNamespace:
+        self.before("stat")
+        return SimpleNamespace(st_dev=0, st_ino=id(self.find(path)))
 
     def fsync(self, descriptor: int) -> None:
         item = self.descriptors[descriptor]

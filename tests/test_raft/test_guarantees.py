@@ -52,7 +52,8 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
         f"over {(raft.MAX_INTEGER_KEY - 1).bit_length()} bits",
         f"sum of {raft.SNAPSHOT_THRESHOLD / 1e6:g} MB",
         # These describe our tests and measurements, and not the store's constants.
-        *("under 8 s", "130 MB", "0.8 s", "7 and 13 times", "figure 8"),
+        *("under 8 s", "130 MB", "0.8 s", "1.3 s", "7 and 13 times", "figure 8"),
+        *("stalls of 4 s", "8 to 13 s", "2 s for each sync", "within 1 s"),
     ):
         assert f" {phrase}" in page
         page = page.replace(phrase, "")
@@ -447,7 +448,7 @@ def test_snapshots_do_not_stall_the_node_for_more_than_a_chunk_in_a_turn(
 ) -> None:
     monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", 0)
     monkeypatch.setattr(raft, "CHUNK_SIZE", 1)
-    cluster = started(1, tmp_path)
+    cluster = started(2, tmp_path)
     cluster.ask("n0", txn(*(["w", key, 1] for key in range(100))))
     for activity in ("taking", "restoring"):
         turns = cluster.nodes["n0"].turns

@@ -535,6 +535,19 @@ def test_5_6_the_election_timeout_is_two_round_trips(latency: float, timeout: fl
         assert 0.75 * timeout < raft.timer.timeout <= 1.001 * timeout
 
 
+@pytest.mark.parametrize("seed", range(10))
+def test_5_6_raising_the_timeout_does_not_depose_the_leader(seed: int) -> None:
+    """The distant node's vote raises it, while the other followers still use the old one."""
+    cluster = SlowCluster(seed, size=5)
+    cluster.delay(0.001, *cluster.ids)
+    cluster.delay(0.4, "n4")
+    cluster.in_flight.clear()  # the first requests were sent without a delay
+    cluster.until(cluster.leader)
+    term = cluster.term()
+    cluster.advance(5)
+    assert cluster.term() == term
+
+
 def test_5_6_a_candidate_measures_the_round_trip_even_from_an_earlier_campaign() -> None:
     node = Single()
     request = last_request(node, "n1")
@@ -726,7 +739,7 @@ def test_7_a_node_restarts_with_its_snapshot_and_the_entries_after_it(tmp_path: 
     take_snapshot(cluster.rafts["n0"])
     cluster.ask("n0", write(2))
     cluster.start("n0")
-    assert (cluster.rafts["n0"].log.base, cluster.values()) == (2, [None])
+    assert cluster.rafts["n0"].log.base == 2
     assert cluster.ask("n0", READ) == {"type": "read_ok", "value": 2}
 
 

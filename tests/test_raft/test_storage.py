@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
@@ -16,7 +17,7 @@ import pytest
 import raft
 from node import Body
 from raft import Entry, RecordFile
-from tools.cluster import READ, RaftCluster, Single, chunks, command, write
+from tools.cluster import DEFAULTS, READ, WRITE_OK, RaftCluster, Single, chunks, command, write
 from workbench.run.virtual_node import Exited
 
 NODE_IDS = ["n0", "n1", "n2"]
@@ -134,12 +135,13 @@ def test_a_disk_error_while_installing_a_snapshot_stops_the_node(
 
 
 @pytest.mark.parametrize("is_copied_back", [False, True])
+@pytest.mark.parametrize("is_moved", [False, True])
 def test_a_node_whose_file_was_removed_exits_before_it_acknowledges(
-    is_copied_back: bool, tmp_path: Path
+    is_moved: bool, is_copied_back: bool, tmp_path: Path
 ) -> None:
     node, path = Single("n1", folder=tmp_path), tmp_path / "n1.raft"
     content = path.read_bytes()
-    path.unlink()
+    path.rename(tmp_path / "backup") if is_moved else path.unlink()
     if is_copied_back:
         path.write_bytes(content)
     with pytest.raises(Exited, match=r"n1\.raft cannot be used: it was removed"):
@@ -147,26 +149,65 @@ def test_a_node_whose_file_was_removed_exits_before_it_acknowledges(
     assert not node.messages_to("n0")
 
 
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["created", "loaded"])
+def test_a_second_process_is_refused_even_without_the_lock_file(
+    is_restarted: bool, tmp_path: Path
+) -> None:
+    first = Single("n1", folder=tmp_path)
+    if is_restarted:
+        first.start("n1")
+    (tmp_path / "n1.lock").unlink()
+    with pytest.raises(Exited, match="locked by another process"):
+        Single("n1", folder=tmp_path)
+    assert hear(first, "n0", append(1, (0, 0), 1))["success"]
+
+
 @pytest.mark.parametrize("error", [MemoryError(), OSError(errno.EIO, "I/O error")])
 def test_a_failure_to_read_the_file_is_not_damage(error: Exception, tmp_path: Path) -> None:
     node = Single("n1", folder=tmp_path)
     hear(node, "n0", append(1, (0, 0), 1))
+    content = (tmp_path / "n1.raft").read_bytes()
     with patch.object(raft, "crc32", side_effect=error), pytest.raises(Exited) as exit:
         node.start("n1")
-    assert "damaged" not in str(exit.value)
-    node.start("n1")
-    assert node.raft.log.last == (1, 1)
+    assert "damaged" not in str(exit.value) and (tmp_path / "n1.raft").read_bytes() == content
+
+
+@pytest.mark.parametrize(
+    ("size", "snapshot_threshold"), [(1, 0), (1, raft.SNAPSHOT_THRESHOLD), (3, 0)]
+)
+def test_a_new_write_to_a_restarted_node_is_not_too_old(
+    size: int, snapshot_threshold: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The write arrives before the node has rebuilt its sessions, which have evicted replies."""
+    monkeypatch.setattr(raft, "SESSION_WINDOW", 3_000)
+    monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", snapshot_threshold)
+    cluster = RaftCluster(size, tmp_path)
+    node_id = cluster.ids[-1]
+    for value in range(40):
+        cluster.ask("n0", write(value))
+    cluster.advance(1)
+    cluster.kill(node_id)
+    node = cluster.add(node_id, partial(cluster.make_server, node_id)).node
+    init = {"type": "init", "node_id": node_id, "node_ids": cluster.ids}
+    messages = [("c0", init), ("c2", {**write("new"), "msg_id": 1000})]
+    if size > 1:  # a follower forwards nothing until it knows its leader
+        messages.append(("n0", DEFAULTS["append_entries"] | {"type": "append_entries", "term": 1}))
+    node.receive(*({"src": src, "body": body} for src, body in messages))
+    assert cluster.until(lambda: cluster.answer(1000)) == WRITE_OK
 
 
 # Processes
 
 
-def start(folder: Path | str, *node_ids: str, **environment: str) -> tuple[str, str]:
+def start(
+    folder: Path | str | None, *node_ids: str, cwd: Path | None = None, **environment: str
+) -> tuple[str, str]:
     """Runs n1 as a process, by default alone, and sends it only init. Returns stdout and stderr."""
     body = {"type": "init", "msg_id": 1, "node_id": "n1", "node_ids": node_ids or ["n1"]}
     done = subprocess.run(
-        [sys.executable, raft.__file__, "--data-dir", str(folder)],
+        [sys.executable, raft.__file__, *([] if folder is None else ["--data-dir", str(folder)])],
         input=json.dumps({"src": "c1", "dest": "n1", "body": body}),
+        cwd=cwd,
         env={**os.environ, **environment},
         capture_output=True,
         text=True,
@@ -234,11 +275,30 @@ def test_an_unusable_data_dir_is_a_one_line_fatal_error(
     del held
 
 
-@pytest.mark.parametrize("folder", ["some/data", ""])
-def test_a_relative_data_dir_is_resolved_against_pwd(tmp_path: Path, folder: str) -> None:
-    """Maelstrom starts nodes in a temporary directory, but leaves $PWD unchanged."""
-    start(folder, PWD=str(tmp_path))
-    assert (tmp_path / folder / "n1.raft").exists()
+def test_a_relative_data_dir_is_in_the_working_directory(tmp_path: Path) -> None:
+    """Only shells keep $PWD current."""
+    _, errors = start("some/data", cwd=tmp_path, PWD=str(tmp_path / "elsewhere"), TMPDIR="")
+    path = tmp_path.resolve() / "some" / "data" / "n1.raft"
+    assert path.exists() and f"state is stored in {path}\n" in errors
+
+
+@pytest.mark.parametrize("is_tmpdir", [False, True])
+def test_a_data_dir_must_be_absolute_in_the_temporary_folder(
+    is_tmpdir: bool, tmp_path: Path
+) -> None:
+    """Maelstrom starts its nodes there, so a later run would find the files of an earlier one."""
+    (tmp_path / "link").symlink_to(tmp_path)  # as /tmp and $TMPDIR are on macOS
+    cwd, tmpdir = tmp_path if is_tmpdir else Path("/tmp"), f"{tmp_path}/link/"
+    relative = os.path.relpath(tmp_path.resolve() / "data", cwd.resolve())
+    output, errors = start(relative, cwd=cwd, TMPDIR=tmpdir)
+    assert not output and "Pass an absolute path" in errors and not (tmp_path / "data").exists()
+    assert "init_ok" in start(tmp_path / "data", cwd=cwd, TMPDIR=tmpdir)[0]
+
+
+@pytest.mark.parametrize("option", ["", None])
+def test_an_empty_data_dir_is_an_error(option: str | None, tmp_path: Path) -> None:
+    output, errors = start(option, cwd=tmp_path, MAELSTROM_DATA_DIR="")
+    assert not output and "is empty" in errors and not [*tmp_path.iterdir()]
 
 
 def test_the_data_dir_option_overrides_the_environment(tmp_path: Path) -> None:

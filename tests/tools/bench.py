@@ -158,7 +158,7 @@ def measure(binary: Path, options: argparse.Namespace) -> Measurement:
     if options.data_dir:
         Path(options.data_dir).mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=options.data_dir) as folder:
-        args = ["--data-dir", folder] if options.data_dir else []
+        args = ["--data-dir", os.path.abspath(folder)] if options.data_dir else []
         cluster = ProcessCluster([str(binary), *args], options.nodes)
         try:
             return run_clients(cluster, options.nodes, options.clients, options.seconds)
