@@ -126,6 +126,7 @@ FINDINGS = [
     example("interrupted", case="starting", by="SIGINT"),
     example("interrupted", case="running", by="SIGINT", after=3 * SECOND),
     example("interrupted", case="analysis", by="SIGINT"),
+    example("interrupted", case="search", by="SIGTERM"),
     example(
         "never-ok", type="echo", outcomes=[TIMEOUTS], timeout=5.0, request=ECHO, expected=ECHO_OK
     ),

@@ -91,6 +91,8 @@ USAGE_ERRORS = {
     "--partition-kinds=,": "list of one, majority",
     "--kill-targets=,": "list of one, minority",
     "--topology=ring": "invalid choice: 'ring'",
+    "--search=9 --operations=[0,0,:echo,1]": "--search cannot be used with --operations",
+    "--search=9 --trial": "--search cannot be used with --trial",
     "--constants=TICK=1": "--constants requires --simulate",
     "--simulate --constants=TICK": "must be NAME=NUMBER,..., not 'TICK'",
     "--availability=most": "must be a number from 0 to 1, not 'most'",

@@ -21,7 +21,7 @@ import pytest
 
 from support import ROOT
 from support.findings import find, saved_findings
-from support.terminal import ENVIRONMENT, runnable
+from support.terminal import ENVIRONMENT, maelstrom, runnable
 from workbench.report.html import page
 from workbench.store.run_files import read_run, recorded_command
 
@@ -197,6 +197,35 @@ def test_ctrl_c_skips_the_search_and_keeps_the_results(tmp_path: Path, start: St
     assert process.returncode == 0 and read_run(run).valid and (run / "report.html").exists()
 
 
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_terminated_search_makes_the_verdict_unknown(
+    number: signal.Signals, tmp_path: Path, start: Start
+) -> None:
+    process = start(id_node(tmp_path), "-w unique-ids --simulate --time-limit 3 --search 1000")
+    read_until(process, SEARCHING)
+    assert "Everything looks good!" not in interrupt(process, number) and process.returncode == 2
+    find(saved_findings(tmp_path), "interrupted", case="search", by=number.name)
+    run = tmp_path / "store" / "latest"
+    assert read_run(run).valid is None and ">unknown</b>" in page.write(run).read_text()
+
+
+def test_a_terminated_search_leaves_an_invalid_run_invalid(tmp_path: Path, start: Start) -> None:
+    """Only the original test fails, so the search goes on until the signal."""
+    node = id_node(tmp_path, "len(requests) if 'trial-' in os.getcwd() else 0")
+    process = start(node, "-w unique-ids --simulate --time-limit 3 --search 1000")
+    read_until(process, SEARCHING)
+    interrupt(process, signal.SIGTERM)
+    assert process.returncode == 1
+
+
+@pytest.mark.parametrize("report", ["yes", "no"])
+def test_a_search_that_tried_nothing_says_so(report: str, tmp_path: Path) -> None:
+    """The first search has no time for a trial, and MAELSTROM_REPORT=no skips the second."""
+    args = f"test -w unique-ids --bin {id_node(tmp_path)} --simulate --seed 1 --search 1e-9 -q"
+    status, out, _ = maelstrom(tmp_path, *args.split(), MAELSTROM_REPORT=report)
+    assert (status, out) == (0, "valid, with 1 search that tried nothing\n")
+
+
 def test_ctrl_c_during_a_search_cancels_the_remaining_tests(tmp_path: Path, start: Start) -> None:
     process = start(id_node(tmp_path), "-w unique-ids --simulate --search 1000 --test-count 2")
     read_until(process, SEARCHING)
@@ -250,7 +279,7 @@ def test_there_is_no_search_without_operations(tmp_path: Path, start: Start) -> 
     process = start(node, "-w unique-ids --simulate --time-limit 1 --rate 0 --search 9")
     output = process.communicate()[0]
     assert "store/unique-ids" in output
-    assert "counterexample" not in output
+    assert SEARCHING not in output
 
 
 ONLY_TRIALS_FAIL = "0 if 'trial-' in os.getcwd() else len(requests)"

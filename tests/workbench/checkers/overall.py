@@ -104,12 +104,13 @@ def run_verdict(
     return Verdict(valid, parts, verdict.findings, verdict.files)
 
 
-def add_counterexample(record: Record, finding: Finding) -> None:
-    """Makes a run invalid because of a counterexample that the search has found after its test."""
-    record.metadata.counterexample = finding
+def add_search_reason(record: Record, finding: Finding) -> None:
+    """Makes a run invalid because its search found a counterexample, or else unknown."""
+    record.metadata.search_reason = finding
+    valid = False if finding.code == "counterexample" else UNKNOWN
     parts = {name: part for name, part in record.results.items() if name != VALID}
-    search = keyed({"valid?": False, "why": finding})
-    record.results = parts | keyed({"search": search, "valid?": False})
+    search = keyed({"valid?": valid, "why": finding})
+    record.results = parts | keyed({"search": search, "valid?": valid})
 
 
 def outages(record: Record) -> Iterator[Finding]:

@@ -477,7 +477,7 @@ def parse(argv: Sequence[str]) -> Options:
     _show_workload_help(test_args)
     args, positionals = _parser().parse_known_args(test_args)
     _reject_unknown_flags(positionals)
-    _check_simulation_flags(args)
+    _check_combinations(args)
 
     nodes = tuple(dict.fromkeys([*args.nodes_file, *args.nodes, *args.node])) or DEFAULT_NODES
     node_count = args.node_count or len(nodes)
@@ -544,12 +544,15 @@ def _reject_unknown_flags(leftovers: list[str]) -> None:
         usage_error(f"unrecognized arguments: {' '.join(leftovers)}{hint}")
 
 
-def _check_simulation_flags(args: argparse.Namespace) -> None:
+def _check_combinations(args: argparse.Namespace) -> None:
     faults = [name for name in args.nemesis if name in SIMULATION_FAULTS]
     if faults and not args.simulate:
         usage_error(f"--nemesis {','.join(faults)} requires --simulate")
     if args.constants and not args.simulate:
         usage_error("--constants requires --simulate")
+    if args.search and (args.schedule or args.trial):
+        flag = "--operations" if args.schedule else "--trial"
+        usage_error(f"--search cannot be used with {flag}, which replays one test; remove either")
 
 
 def executable(text: str, parser: Parser) -> Path:

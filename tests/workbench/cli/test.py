@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from workbench.checkers.overall import add_counterexample
+from workbench.checkers.overall import add_search_reason
 from workbench.cli import flags
 from workbench.clock import Interrupted, interruptible
 from workbench.explain import explain
@@ -79,16 +79,16 @@ def _run(options: Options, signals: list[str]) -> int:
     # From here on, Ctrl-C only skips the search and any further tests.
     with interruptible(signals.append):
         _print_conclusion(console, record, findings)
-        if counterexample := search(record, console, signals):
-            add_counterexample(record, counterexample)
-            findings.insert(0, counterexample)
-            console.print(render(counterexample, record))
+        if reason := search(record, console, signals):
+            add_search_reason(record, reason)
+            findings.insert(0, reason)
+            console.print(render(reason, record))
         status = _print_verdict(console, record, findings)
         if options.quiet:
             Console().print(_one_line_verdict(record, findings))
         if disk_error:
             raise disk_error
-        if counterexample:
+        if options.search and run_files.wants_report():
             run_files.write_metadata(record)
         run_files.write_results(record, results_map(record, findings))
         run_files.write_log(record, "".join(console.log))
@@ -117,7 +117,7 @@ def _print_verdict(console: Console, record: Record, findings: Sequence[Finding]
     if abort := record.metadata.abort:
         status, colour = flags.CRASH_STATUS, RED
         last_line = f"The test was aborted: {headline(abort, record)}"
-    elif record.metadata.interruption and record.valid is None:
+    elif record.valid is None and (record.metadata.interruption or record.metadata.search_reason):
         last_line = "The test was interrupted."
     hint = "; open its report.html in a browser" if _has_report(record) else ""
     console.print(f"The results are in {record.folder.relative_to(Path.cwd())}{hint}.\n\n")

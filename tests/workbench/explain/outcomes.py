@@ -42,10 +42,10 @@ CHALLENGE_GOALS = {
 
 
 def verdict_reasons(record: Record) -> Iterator[Finding]:
-    """Yields a counterexample, the reason for an early stop, and then the checker's findings."""
+    """Yields the search's reason, the reason for an early stop, and the checker's findings."""
     metadata = record.metadata
-    if metadata.counterexample:
-        yield metadata.counterexample
+    if metadata.search_reason:
+        yield metadata.search_reason
     for finding in filter(None, [metadata.violation, metadata.abort, metadata.interruption]):
         yield replace(finding, severity="reason")
         if finding.severity == "warning":

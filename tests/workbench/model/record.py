@@ -72,7 +72,8 @@ class Metadata:
     violation: Finding | None = None  # a protocol violation or, with --strict, the first warning
     abort: Finding | None = None  # why the run could not continue
     interruption: Finding | None = None
-    counterexample: Finding | None = None  # if the search, and not the test, made the run invalid
+    search_reason: Finding | None = None  # if the search, and not the test, decided the verdict
+    is_search_empty: bool = False  # whether --search was given, but no trial finished
     start: int = 0  # ns; when setup finished and operations could start
     end: int = 0  # ns
 

@@ -104,7 +104,7 @@ def reason_for_verdict(record: Record, findings: Sequence[Finding]) -> Finding |
     if record.validity("workload") is False:
         reasons.sort(key=lambda finding: finding not in metadata.checker_findings)
     return (
-        metadata.counterexample or metadata.violation or metadata.abort or next(iter(reasons), None)
+        metadata.search_reason or metadata.violation or metadata.abort or next(iter(reasons), None)
     )
 
 
@@ -114,6 +114,7 @@ def caveats(record: Record, findings: Sequence[Finding]) -> str:
         "safety warning": sum(each.severity == "warning" and each.is_safety for each in findings),
         "outage": sum(each.code == "stopped-serving" for each in findings),
         "unconfirmed counterexample": (record.folder / run_files.COUNTEREXAMPLE_FOLDER).exists(),
+        "search that tried nothing": record.metadata.is_search_empty,
     }
     return " and ".join(f"{n:d} {name}{'s' if n > 1 else ''}" for name, n in counts.items() if n)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import shutil
 import tempfile
-from collections.abc import Callable, Sized
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -32,15 +32,30 @@ Found an unconfirmed counterexample. It has not failed on its own, so it does no
 verdict. Trials run in parallel, and share any fixed files and ports that your node uses."""
 
 
-def search(record: Record, console: Console, signals: Sized) -> Finding | None:
+def search(record: Record, console: Console, signals: Sequence[str]) -> Finding | None:
     """Searches if the test has failed, or if --search asks for it.
 
     Prints the counterexample, and saves its files in a subfolder of the test's folder. Returns a
-    finding if the counterexample makes the run invalid, which the test itself had not.
+    finding if the search changes the verdict: a counterexample, or that it was terminated.
 
-    `signals` grows when a signal arrives. The first one ends the search, and the next the reruns.
+    `signals` grows when a signal arrives. Ctrl-C ends the search, and another the reruns. Any other
+    signal ends both.
     """
+    finding = _search(record, console, signals)
+    if record.valid and record.options.search and not finding and (name := _terminated_by(signals)):
+        return Finding("interrupted", details={"case": "search", "by": name})
+    return finding
+
+
+def _terminated_by(signals: Sequence[str]) -> str | None:
+    return next((name for name in signals if name != "SIGINT"), None)
+
+
+def _search(record: Record, console: Console, signals: Sequence[str]) -> Finding | None:
     options, target = record.options, failure_of(record)
+    record.metadata.is_search_empty = bool(options.search)  # until a trial has finished
+    if options.search and not run_files.wants_report():
+        console.print("Skipping the search, because MAELSTROM_REPORT=no.")
     if options.search == 0 or not _can_search(record) or console.write_error:
         return None
     if not (options.search or (target and len(record.steps) > 1)):
@@ -60,7 +75,9 @@ def search(record: Record, console: Console, signals: Sized) -> Finding | None:
         # After a failed test, nothing depends on the result, so it is not worth more time.
         return None if has_failed and example and engine.is_unconfirmed(example) else example
 
-    if not (example := _run(record, find)):
+    example = _run(record, find)
+    record.metadata.is_search_empty &= not engine.checked_count
+    if not example:
         hint = (
             "" if engine.checked_count else " To give them time to finish, use a longer --search."
         )
@@ -71,8 +88,11 @@ def search(record: Record, console: Console, signals: Sized) -> Finding | None:
         console.print("A trial has failed. Rerunning it alone, to confirm that.")
         console.flush()
         count = len(signals)
-        rerun = partial(engine.rerun_alone, example, is_skipped=lambda: len(signals) > count)
-        confirmed = _run(record, rerun)
+
+        def is_skipped() -> bool:
+            return len(signals) > count or bool(_terminated_by(signals))
+
+        confirmed = _run(record, partial(engine.rerun_alone, example, is_skipped=is_skipped))
         example, is_confirmed = confirmed or example._replace(reproductions=None), bool(confirmed)
 
     if not is_confirmed:

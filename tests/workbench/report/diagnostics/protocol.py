@@ -259,6 +259,9 @@ TEMPLATES: dict[Code, Template] = {
             "analysis": Template(
                 "Interrupted by {by} during the analysis", "the history was not checked"
             ),
+            "search": Template(
+                "Interrupted by {by} during the search", "the test itself had passed"
+            ),
         }
     ),
 }

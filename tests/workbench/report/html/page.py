@@ -59,7 +59,7 @@ def write_record(
     title = f"{folder.parent.name} {run_files.start_time(folder.name)}"
     timeline = charts.Timeline(record, findings, start, end)
     counterexample = "\n".join(_counterexample(record))
-    of_test = [finding for finding in findings if finding != record.metadata.counterexample]
+    of_test = [finding for finding in findings if finding != record.metadata.search_reason]
     explanation = "\n".join(_findings(record, of_test, timeline))
     if counterexample and explanation:
         reasons = (finding for finding in of_test if finding.severity in ("cause", "reason"))
@@ -101,7 +101,7 @@ def _header(record: Record, findings: Sequence[Finding], title: str) -> Iterator
     yield tag("h1", f"{badge} {escape(title)}")
     if command := run_files.recorded_command(record.folder):
         yield tag("p", tag("code", escape(command)))
-    if finding := record.metadata.counterexample:
+    if finding := record.metadata.search_reason:
         yield tag("p", escape(render(finding, record)), class_="multiline")
 
 
