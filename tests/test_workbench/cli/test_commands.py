@@ -13,6 +13,7 @@ import struct
 import subprocess
 import sys
 import termios
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -237,11 +238,26 @@ def test_a_rate_of_zero_produces_a_note(folder: Path) -> None:
 # Interruptions
 
 
+def interrupting(number: signal.Signals) -> Callable[[Record], list[Finding]]:
+    """Returns an explainer during which a signal arrives."""
+
+    def explainer(record: Record) -> list[Finding]:
+        signal.raise_signal(number)
+        return []
+
+    return explainer
+
+
+def test_sigterm_between_a_test_and_its_search_is_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(explain, "EXPLAINERS", [interrupting(signal.SIGTERM)])
+    assert cli.main([*SHORT, "--search", "1"]) == 2
+
+
 def test_a_failing_explainer_does_not_lose_the_verdict_or_history(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The first explainer raises an exception, and Ctrl-C interrupts the second."""
-    explainers = lambda _: [1 // 0], lambda _: signal.raise_signal(signal.SIGINT)
+    """The first explainer raises an exception, and Ctrl-C arrives during the second."""
+    explainers = lambda _: [1 // 0], interrupting(signal.SIGINT)
     monkeypatch.setattr(explain, "EXPLAINERS", explainers)
     assert cli.main(SHORT) == 0
     out, stderr = capsys.readouterr()

@@ -72,12 +72,12 @@ def _run(options: Options, signals: list[str]) -> int:
         if options.schedule:
             flags.usage_error(f"--operations has a value that is invalid for {options.workload}")
         raise
-    # Save the run first, so that a crash in `explain` cannot lose the history.
-    disk_error = _save(record, verdict.files)
-    findings = explain(record)
 
-    # From here on, Ctrl-C only skips the search and any further tests.
+    # From here on, a signal only ends the search, and cancels any further tests.
     with interruptible(signals.append):
+        # Save the run first, so that a crash in `explain` cannot lose the history.
+        disk_error = _save(record, verdict.files)
+        findings = explain(record)
         _print_conclusion(console, record, findings)
         if reason := search(record, console, signals):
             add_search_reason(record, reason)

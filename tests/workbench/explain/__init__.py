@@ -13,9 +13,7 @@ from __future__ import annotations
 import sys
 import traceback
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 
-from workbench.clock import Interrupted
 from workbench.explain import node_bugs, outcomes, timeouts
 from workbench.model.finding import SEVERITIES, Finding
 from workbench.model.record import Record
@@ -48,15 +46,12 @@ EXPLAINERS: tuple[Explainer, ...] = (
 def explain(record: Record) -> list[Finding]:
     """Returns the findings for a run, most important first.
 
-    After Ctrl-C, returns the findings collected so far. If some of the run's files are unreadable,
-    returns only the findings that were saved in the run's results.
+    If some of the run's files are unreadable, returns only the findings that were saved in its
+    results.
     """
     if record.unreadable_files:
         return outcomes.from_results(record.results)
-    findings: list[Finding] = []
-    with suppress(Interrupted):
-        for explainer in EXPLAINERS:
-            findings += _run_safely(explainer, record)
+    findings = [finding for each in EXPLAINERS for finding in _run_safely(each, record)]
     return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
 
 
