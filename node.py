@@ -219,12 +219,14 @@ class Node:
         if sys.stderr is None:  # it is closed, and the next file would take its descriptor
             sys.stderr = open(os.devnull, "w")  # noqa: SIM115
         self._stdout = os.dup(1)
+        for descriptor in 0, self._stdout:  # the parent process may have made them non-blocking
+            os.set_blocking(descriptor, True)
         os.dup2(2, 1)  # loggers and child processes write to stderr too
         sys.stdout = sys.stderr
         self.on_init(lambda: self._start_thread(self._run_timers))
         unread = bytearray()
         with suppress(KeyboardInterrupt):
-            while chunk := os.read(0, 65_536):
+            while chunk := self._read():
                 unread += chunk
                 if b"\n" in chunk:
                     lines, _, unread = unread.rpartition(b"\n")
@@ -277,6 +279,14 @@ class Node:
         if not self.node_id:
             raise RuntimeError("a node cannot send before init: it has no id yet")
         return encode({"src": self.node_id, "dest": dest, "body": body}) + "\n"
+
+    def _read(self) -> bytes:
+        """Returns the next input, or b"" at the end of stdin."""
+        try:
+            return os.read(0, 65_536)
+        except OSError as error:
+            self.log(f"cannot read stdin: {error.strerror}")
+            return b""
 
     def _receive(self, lines: bytes) -> None:
         for line in filter(bytes.strip, bytes(lines).split(b"\n")):

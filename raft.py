@@ -39,7 +39,7 @@ from enum import Enum, auto
 from functools import partial
 from hashlib import blake2b
 from itertools import chain, count
-from os.path import realpath, samestat
+from os.path import expanduser, realpath, samestat
 from pathlib import Path
 from typing import IO, Any, NamedTuple, Protocol, TypeVar
 from zlib import crc32
@@ -1603,6 +1603,9 @@ class RecordFile:
             written = os.pwrite(self.file.fileno(), data, offset)
             data, offset = data[written:], offset + written
 
+    def has_wrong_size(self) -> bool:
+        return os.fstat(self.file.fileno()).st_size != self.length
+
     def rename(self, path: Path) -> None:
         os.rename(self.path, path)
         self.path = path
@@ -1693,6 +1696,8 @@ class FileStorage(Storage):
                 self.replace_file(state, log)
         elif state != self.saved_state or log.saved_index < log.last_index:
             with self.exit_on_error():
+                if self.file.has_wrong_size():
+                    raise OSError("it was overwritten while the node was running")
                 self.file.append(self.changes(state, log, after=log.saved_index))
         self.saved_state, self.saved_snapshot = state, log.snapshot
 
@@ -1872,8 +1877,8 @@ class Recovery:
             self.has_warned = True
             self.node.log(
                 f"cannot recover yet: only {intact} of {len(self.node.node_ids)} nodes have the "
-                "cluster's state, so acknowledged writes could be lost. If this persists, give "
-                "the nodes their latest files back, or stop all and give them an empty --data-dir"
+                "cluster's state, so acknowledged writes could be lost. If this persists, stop "
+                "all nodes, and start them with their latest files, or with an empty --data-dir"
             )
 
 
@@ -2204,13 +2209,14 @@ def data_folder(text: str) -> Path:
     hint = 'Pass an absolute path, such as --data-dir "$PWD/data"'
     if not text:  # as from a shell variable that is not set
         raise SystemExit(f"--data-dir or $MAELSTROM_DATA_DIR is empty. {hint}, or --in-memory.")
+    path = Path(expanduser(text))
     temporary_folders = "/tmp", os.environ.get("TMPDIR") or "/tmp"
-    if not Path(text).is_absolute() and os.getcwd() in map(realpath, temporary_folders):
+    if not path.is_absolute() and os.getcwd() in map(realpath, temporary_folders):
         raise SystemExit(
             f"--data-dir {text} is relative, and the node runs in {os.getcwd()}, as it does under "
             f"Maelstrom. A later run would find this one's files there. {hint}."
         )
-    return Path(text).absolute()
+    return path.absolute()
 
 
 def main() -> None:

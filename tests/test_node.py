@@ -692,6 +692,20 @@ def test_with_stderr_closed_a_node_serves_and_discards_its_log() -> None:
     assert child.close() == (0, b"", "")
 
 
+def test_a_node_serves_on_pipes_that_its_parent_made_non_blocking() -> None:
+    """The reply is larger than the pipe, and the node has to wait for each request."""
+    program = "os.set_blocking(0, False)\nos.set_blocking(1, False)\n"
+    with running(f"{program}node.on('x', lambda msg: node.reply(msg, msg['body']))") as child:
+        child.send(line(type="x", msg_id=2, text="x" * 1_000_000))
+        assert len(child.body()["text"]) == 1_000_000
+
+
+def test_an_unreadable_stdin_counts_as_closed() -> None:
+    """nohup replaces a terminal with such a file."""
+    child = NodeProcess("node = Node()\nos.dup2(os.open(os.devnull, os.O_WRONLY), 0)")
+    assert child.close() == (0, b"", "cannot read stdin: Bad file descriptor\n")
+
+
 def test_blocking_handlers_can_call_sync_rpc_concurrently() -> None:
     ask = "lambda msg: node.reply(msg, node.sync_rpc('n2', {'type': 'ask'}, msg['body']['for']))"
     with running(f"ask = {ask}\nnode.on('x', ask, blocking=True)\nnode.on('hang', ask)") as child:

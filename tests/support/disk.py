@@ -264,7 +264,8 @@ class Disk:
 
     def fstat(self, descriptor: int) -> SimpleNamespace:
         self.before("fstat")
-        return SimpleNamespace(st_dev=0, st_ino=id(self.file(descriptor)))
+        file = self.file(descriptor)
+        return SimpleNamespace(st_dev=0, st_ino=id(file), st_size=len(file.content))
 
     def stat(self, path: Path) -> SimpleNamespace:
         self.before("stat")

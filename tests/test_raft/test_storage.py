@@ -149,6 +149,16 @@ def test_a_node_whose_file_was_removed_exits_before_it_acknowledges(
     assert not node.messages_to("n0")
 
 
+def test_a_node_whose_file_was_overwritten_exits_before_it_acknowledges(tmp_path: Path) -> None:
+    """cp writes into the same inode."""
+    node, path = Single("n1", folder=tmp_path), tmp_path / "n1.raft"
+    backup = path.read_bytes()
+    hear(node, "n0", append(1, (0, 0), 1))
+    path.write_bytes(backup)
+    with pytest.raises(Exited, match="it was overwritten"):
+        hear(node, "n0", append(1, (1, 1), 2))
+
+
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["created", "loaded"])
 def test_a_second_process_is_refused_even_without_the_lock_file(
     is_restarted: bool, tmp_path: Path
@@ -280,6 +290,12 @@ def test_a_relative_data_dir_is_in_the_working_directory(tmp_path: Path) -> None
     _, errors = start("some/data", cwd=tmp_path, PWD=str(tmp_path / "elsewhere"), TMPDIR="")
     path = tmp_path.resolve() / "some" / "data" / "n1.raft"
     assert path.exists() and f"state is stored in {path}\n" in errors
+
+
+def test_a_tilde_in_the_data_dir_is_expanded(tmp_path: Path) -> None:
+    """A shell leaves it in --data-dir=~/data, and so does a service manager."""
+    start("~/data", cwd=tmp_path, HOME=str(tmp_path / "home"))
+    assert (tmp_path / "home" / "data" / "n1.raft").exists()
 
 
 @pytest.mark.parametrize("is_tmpdir", [False, True])
