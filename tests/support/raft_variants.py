@@ -32,6 +32,7 @@ VOTE_REPLY = 'reply = {"type": "request_vote_res"'
 OLD_VOTE = 'if request["term"] != self.term:  # ignore a vote'
 OLD_REPLY = 'if request["term"] != self.term:  # ignore a reply'
 OBSERVE_REPLY = 'self.observe_term(reply["term"])\n        '
+OBSERVE_CANDIDATE = 'self.observe_term(request["term"])\n        granted'
 WINS = "len(self.votes) >= majority(len(self.node.node_ids))"
 STALE_LEADER = 'if request["term"] < self.term:'
 FOLLOW = 'self.leader = request["leader_id"]'
@@ -47,12 +48,39 @@ DEPOSED = "self.reset_election_timer()  # the deadline"
 STATE = "[self.term, self.voted_for, self.log.copy()]"
 UNCHANGED = "state == self.saved_state"
 SEND = "next_index = self.next_index[peer]\n"
+COMMIT_ALONE = "self.advance_commit_index()  # in a one"
+RELAY = 'lambda res: self.respond(request_id, res["body"])'
+ON_REPLY = "partial(self.on_entries_reply, request)"
+ACCEPT = "success = self.accept_entries(request)"
+SUCCESS = '"success": success}'
+APPEND = "if index > self.last_index:"
+ENTRIES = "self.log[next_index : next_index + MAX_ENTRIES]"
+CHECK_QUORUM = {  # a leader steps down if it gets no replies
+    **before('self.set_role("leader")', "self.heard_at = self.node.now()"),
+    **before("is_for_current_next_index = ", "self.heard_at = self.node.now()"),
+    "self.replicate()": (
+        "is_heard = self.node.now() < self.heard_at + ELECTION_TIMEOUT\n"
+        "            self.replicate() if is_heard else self.become_follower()"
+    ),
+    OLD_REPLY: 'if request["term"] != self.term or self.role != "leader":  #',
+}
 LOCAL_READ = "return self.node.reply(msg, self.state_machine.apply(op)[1])"
 
 # By the name of a test that must fail
 BUGS: dict[str, Edits] = {
     "first-candidate-gets-the-vote": {"self.term, self.voted_for = term, None": "pass"},
-    "two-messages-at-once": before(VOTE_REPLY, "if not granted and self.last_index == 0: return"),
+    "refused-candidate-gets-a-reply": before(VOTE_REPLY, "if not granted: return"),
+    "two-messages-at-once": {
+        **before("self.node = node", "self.asked_at = -1.0"),
+        **before(
+            VOTE_REPLY,
+            "pause, self.asked_at = self.node.now() - self.asked_at, self.node.now()",
+            "if pause == 0: return",
+        ),
+    },
+    "empty-log-claims-no-term": {
+        '"last_log_term": self.log[-1]["term"]': '"last_log_term": self.term'
+    },
     "follower-campaigns": {"self.term += 1": "pass"},
     "voter-campaigns": {TIMER: TIMER.replace("elif", "elif not self.voted_for and")},
     "equal-log-gets-the-vote": {"last_index) >= (": "last_index) > ("},
@@ -63,10 +91,14 @@ BUGS: dict[str, Edits] = {
     "later-term-in-a-vote-reply": {OBSERVE_REPLY + OLD_VOTE: OLD_VOTE},
     "candidate-campaigns-again": {TIMER: TIMER.replace("elif", 'elif self.role == "follower" and')},
     "campaigning-resets-the-timer": {"self.reset_election_timer()  # if nobody": "pass  #"},
-    "timeouts-are-random": {"self.node.random.uniform(1, 2)": "1.01"},
-    "granting-resets-the-timer": {"self.reset_election_timer()  # give": "pass  # give"},
+    "timeouts-are-random": {"self.node.random.uniform(1, 2)": "self.node.random.uniform(1, 1.08)"},
+    "granting-resets-the-timer": {
+        "self.reset_election_timer()  # give": "if is_later: self.reset_election_timer()  #",
+        **before(OBSERVE_CANDIDATE, 'is_later = request["term"] > self.term'),
+    },
     "refusing-does-not-reset-the-timer": before(VOTE_REPLY, "self.reset_election_timer()"),
     "majority-wins": {WINS: WINS.replace(">=", ">")},
+    "leader-gets-a-reply": {NO_PREVIOUS: "if"},
     "leader-replicates": {'{"term": self.term, "op"': '{"term": 0, "op"'},
     "half-does-not-win": {WINS: "2 * len(self.votes) >= len(self.node.node_ids)"},
     "refusals-do-not-count": {' and reply["vote_granted"]': ""},
@@ -83,8 +115,59 @@ BUGS: dict[str, Edits] = {
         'self.role == "candidate" and reply': "reply",
     },
     "follower-appends": {'"last_log_index": self.last_index': '"last_log_index": 0'},
-    "stale-leader-is-rejected": {STALE_LEADER: "if False:"},
-    "gap-is-rejected": before(NO_PREVIOUS, "if prev_index > self.last_index: return True"),
+    "candidate-follows-the-winner": before(ACCEPT, 'if self.role == "candidate": return'),
+    "voter-follows-the-winner": before(
+        FOLLOW, 'if self.voted_for not in (None, "n1", request["leader_id"]): return False'
+    ),
+    "stale-leader-is-rejected": before(
+        STALE_LEADER, 'if request["term"] < self.term: self.log += request["entries"]'
+    ),
+    "gap-is-rejected": before(NO_PREVIOUS, "if prev_index > self.last_index + 1: return True"),
+    "earlier-previous-term-is-rejected": {
+        '!= request["prev_log_term"]': '< request["prev_log_term"]'
+    },
+    "any-conflict-truncates": {CONFLICT: CONFLICT.replace("!=", "<")},
+    "resent-entries-are-not-appended-again": {APPEND: APPEND.replace(">", ">=")},
+    "follower-reports-only-what-matches": {
+        SUCCESS: '"success": success, "match_index": self.last_index}'
+    },
+    "follower-appends-no-request": before(
+        "forwarded = {", 'self.log.append({"term": self.term, "op": msg["body"]})'
+    ),
+    "follower-keeps-its-vote": before(FOLLOW, 'if self.voted_for != "n1": self.voted_for = None'),
+    "stepping-down-keeps-the-vote": CHECK_QUORUM
+    | before(DEPOSED, "self.voted_for = None", depth=3),
+    "winner-ends-the-campaign": {
+        f"{FOLLOW}\n        self.reset": f'{FOLLOW}\n        if self.voted_for != "n1": self.reset'
+    },
+    "leader-sends-entries-as-they-are": {
+        ENTRIES: f'[e | {{"term": self.term}} for e in {ENTRIES}]'
+    },
+    "next-index-advances": {"self.next_index[peer] = self.match_index[peer] + 1": "pass"},
+    "deposed-leader-campaigns": {DEPOSED: 'self.election_deadline = float("inf")  #'},
+    "new-entry-does-not-commit-an-old-one": {
+        'self.log[index]["term"] == self.term': 'self.log[-1]["term"] == self.term',
+        COMMIT_ALONE: f"self.match_index or {COMMIT_ALONE}",
+    },
+    "old-entries-do-not-block-new-ones": {
+        **before('self.set_role("leader")', "self.acked = set()"),
+        **before(
+            "self.next_index[peer] = self.match",
+            "self.acked |= {*range(prev_index + 1, last_sent_index + 1)}",
+            depth=3,
+        ),
+        " and is_from_this_term": " and is_from_this_term and self.commit_index + 1 in self.acked",
+    },
+    "rejected-message-commits-nothing": before(
+        NO_PREVIOUS,
+        'self.commit_index = min(request["leader_commit"], prev_index, self.last_index)',
+        "self.apply_committed_entries()",
+    ),
+    "follower-drops-no-request": {
+        "self.node.rpc(self.leader,": "self.node.rpc(self.voted_for or self.leader,"
+    },
+    "follower-relays-the-reply": {RELAY: "lambda res: None"},
+    "cluster-of-one-serves": {COMMIT_ALONE: "pass  #"},
     "wrong-previous-term-is-rejected": {'!= request["prev_log_term"]': "< 0"},
     "heartbeat-is-checked": before(NO_PREVIOUS, 'if not request["entries"]: return True'),
     "conflict-truncates": {"del self.log[index:]": "self.log[index] = entry"},
@@ -129,7 +212,7 @@ BUGS: dict[str, Edits] = {
         )
     },
     "later-candidate-deposes": before(
-        'self.observe_term(request["term"])\n        granted',
+        OBSERVE_CANDIDATE,
         'if self.role == "leader": self.term = max(self.term, request["term"])',
     ),
     "later-term-in-a-reply-deposes": {OBSERVE_REPLY + OLD_REPLY: OLD_REPLY},
@@ -211,7 +294,6 @@ BUGS: dict[str, Edits] = {
     "retry-is-applied-once": {"if request_id not in self.sessions:": "if True:"},
 }
 
-ENTRIES = "self.log[next_index : next_index + MAX_ENTRIES]"
 SHORT_TIMEOUTS = {
     "ELECTION_TIMEOUT = 2.0": "ELECTION_TIMEOUT = 0.15",
     "HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 0.05",
@@ -220,26 +302,63 @@ SHORT_TIMEOUTS = {
 CORRECT: dict[str, Edits] = {
     "unchanged": {},
     "short timeouts": SHORT_TIMEOUTS,
-    "short timeouts, and steps down without replies": {
-        **SHORT_TIMEOUTS,
-        **before('self.set_role("leader")', "self.heard_at = self.node.now()"),
-        **before("is_for_current_next_index = ", "self.heard_at = self.node.now()"),
-        "self.replicate()": (
-            "is_heard = self.node.now() < self.heard_at + ELECTION_TIMEOUT\n"
-            "            self.replicate() if is_heard else self.become_follower()"
-        ),
-        OLD_REPLY: 'if request["term"] != self.term or self.role != "leader":  #',
-    },
+    "short timeouts, and steps down without replies": SHORT_TIMEOUTS | CHECK_QUORUM,
     "names requests by its own id and a counter": {
         "f\"{msg['src']}:{op['msg_id']}\"": 'f"{self.node.node_id}:{next(self.ids)}"',
         **before("self.node = node", "self.ids = iter(range(10**6))"),
+    },
+    "handles one reply in ten 60 ms late": {
+        "partial(self.on_vote, request)": "self.late(partial(self.on_vote, request))",
+        ON_REPLY: f"self.late({ON_REPLY})",
+        "    def tick(": (
+            "    def late(self, handle):\n"
+            "        delay = 0.06 if self.node.random.random() < 0.1 else 0\n"
+            "        return lambda msg: self.node.after(delay, lambda: handle(msg))\n\n"
+            "    def tick("
+        ),
+    },
+    "timeouts in a narrow range": {"random.uniform(1, 2)": "random.uniform(1, 1.25)"},
+    "grants each vote only once": {ONE_VOTE: "and self.voted_for is None"},
+    "no sender ids, and no in_reply_to in votes": {
+        '"candidate_id": self.node.node_id,': "",
+        '"leader_id": self.node.node_id,': "",
+        **before(OBSERVE_CANDIDATE, 'request["candidate_id"] = msg["src"]'),
+        **before(ACCEPT, 'request["leader_id"] = msg["src"]'),
+        "self.node.reply(msg, reply)": 'self.node.send(msg["src"], reply)',
+        "self.node.brpc(request, partial(self.on_vote, request), REPLY_TIMEOUT)": (
+            "self.node.broadcast(request)"
+        ),
+        **before(
+            "node.on_init(self.load)",
+            'node.on("request_vote_res", lambda msg: self.on_vote(msg["body"], msg))',
+        ),
+    },
+    "relies on match_index": {
+        SUCCESS: f'"match_index": request["prev_log_index"] + len(request["entries"]), {SUCCESS}',
+        'last_sent_index = prev_index + len(request["entries"])': (
+            'last_sent_index = reply["match_index"]'
+        ),
+    },
+    "its own term at the start of the log": {
+        'self.log[next_index - 1]["term"]': 'self.log[next_index - 1]["term"] or self.term',
+        "or self.log[prev_index]": "or prev_index and self.log[prev_index]",
+    },
+    "a no-op": before(
+        "self.send_heartbeats()\n\n    # Chapter 3",
+        'self.log.append({"term": self.term, "op": {}, "request_id": ""})',
+    ),
+    "the leader replies to a follower's client": {
+        f"forwarded, {RELAY}": 'forwarded | {"origin": self.waiting.pop(request_id)}, id',
+        "self.waiting[request_id] = msg\n            self.propose": (
+            'self.waiting[request_id] = op.get("origin", msg)\n            self.propose'
+        ),
     },
     "long timeouts": {
         "ELECTION_TIMEOUT = 2.0": "ELECTION_TIMEOUT = 10.0",
         "HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 3.0",
     },
     "campaigns at once": {"node.on_init(self.reset_election_timer)": ""},
-    "a no-op": before(
+    "a no-op, which the first message skips": before(
         'self.set_role("leader")',
         'self.log.append({"term": self.term, "op": {}, "request_id": ""})',
     ),
@@ -248,9 +367,7 @@ CORRECT: dict[str, Edits] = {
         "self.replicate()": "pass",
         RETRY: BACK_UP,
     },
-    "ignores candidates while it has a leader": before(
-        'self.observe_term(request["term"])\n        granted', "if self.leader: return"
-    ),
+    "ignores candidates while it has a leader": before(OBSERVE_CANDIDATE, "if self.leader: return"),
     "entries are lists with an index and Base64": {
         "import json\n": "import json\nfrom base64 import b64decode, b64encode\n",
         f'"entries": {ENTRIES}': (

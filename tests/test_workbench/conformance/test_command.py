@@ -8,10 +8,24 @@ from typing import Any
 import pytest
 
 from support import ROOT
-from support.raft_variants import BUGS, CORRECT, VOTE_REPLY, Edits, before, variant
+from support.raft_variants import (
+    BUGS,
+    CORRECT,
+    ENTRIES,
+    OBSERVE_CANDIDATE,
+    RETRY,
+    SUCCESS,
+    TIMER,
+    VOTE_REPLY,
+    Edits,
+    before,
+    variant,
+)
 from support.terminal import maelstrom, runnable
 from workbench.conformance import runner
 from workbench.conformance.dialect import Dialect
+
+COUNT = 'len(request["entries"])'
 
 
 def conformance(folder: Path, program: Path | Edits, args: str) -> tuple[int, str]:
@@ -41,43 +55,120 @@ def test_a_test_that_cannot_reach_its_rule_is_undecided(tmp_path: Path) -> None:
     assert status == 2 and "1 undecided" in out
 
 
-def test_entries_that_hide_their_values_are_no_failure(tmp_path: Path) -> None:
-    hidden = {'"op": op,': '"op": {"hex": json.dumps(op).encode().hex()},'}
-    status, out = conformance(tmp_path, hidden, "--simulate --chapter 3")
-    assert status == 2 and "cannot find 9001" in out
-
-
 def test_a_failed_prerequisite_is_the_only_failure_of_its_chapter(tmp_path: Path) -> None:
     status, out = conformance(tmp_path, BUGS["majority-wins"], "--simulate")
-    assert status == 1 and "Chapter 2: 15 of 15" in out and "The others" not in out
+    assert status == 1 and "Chapter 2: 17 of 17" in out and "The others" not in out
 
 
 def test_a_crash_fails_the_test_and_shows_the_error(tmp_path: Path) -> None:
-    crash = before(VOTE_REPLY, 'if self.term == 200: sys.exit("out of ideas")')
-    status, out = conformance(tmp_path, crash, "--simulate --test new-vote-in-a-new-term")
+    crash = before(VOTE_REPLY, 'if self.term == 500: sys.exit("out of ideas")')
+    status, out = conformance(tmp_path, crash, "--simulate --test one-vote-in-a-term")
     assert status == 1 and "out of ideas" in out
 
 
 def test_a_message_storm_fails_the_test(tmp_path: Path) -> None:
     storm = before("is_for_current_next_index = ", "self.send_heartbeats()")
-    status, out = conformance(tmp_path, storm, "--simulate --test majority-wins")
+    status, out = conformance(tmp_path, storm, "--simulate --test leader-replicates")
     assert status == 1 and "Message storm" in out
+
+
+def test_a_double_vote_in_one_attempt_fails_the_test(tmp_path: Path) -> None:
+    """Only the first node that gets a rival's request in term 700 grants it."""
+    is_first = f"not os.path.exists({str(tmp_path / 'seen')!r})"
+    bug = before(
+        VOTE_REPLY,
+        f"if self.term == 700 and not granted and {is_first}:",
+        f"    granted = bool(open({str(tmp_path / 'seen')!r}, 'w'))",
+    )
+    status, out = conformance(tmp_path, bug, "--simulate --test one-vote-in-a-term")
+    assert status == 1 and "failed in 1 of 3 attempts" in out
+
+
+def test_a_missing_reply_shows_the_end_of_the_log(tmp_path: Path) -> None:
+    bug = before(VOTE_REPLY, 'if not granted: return self.node.log("oops")')
+    status, out = conformance(tmp_path, bug, "--simulate --chapter 2")
+    assert status == 1 and "oops" in out
+
+
+def test_a_next_index_that_wraps_around_fails(tmp_path: Path) -> None:
+    wraps = {
+        '"prev_log_index": next_index - 1': '"prev_log_index": (next_index - 1) % 2**64',
+        "self.log[next_index - 1]": "self.log[max(0, next_index - 1)]",
+        **BUGS["next-index-stays-in-range"],
+    }
+    status, out = conformance(tmp_path, wraps, "--simulate --test next-index-stays-in-range")
+    assert status == 1 and "inside n1's log" in out
+
+
+def test_a_node_that_seems_to_make_progress_forever_meets_the_deadline(tmp_path: Path) -> None:
+    """Each message to n3 has another prev_log_index, and n3 rejects them all."""
+    wanders = {
+        "self.replicate()": "pass",
+        RETRY: "pass",
+        **before("self.node = node", "self.count = 0"),
+        **before(
+            "self.node.rpc(peer, request",
+            "if self.last_index and self.log[1]['term'] == 100 and peer == 'n3':",
+            "    request['prev_log_index'] = self.count = self.count + 1",
+        ),
+    }
+    status, out = conformance(tmp_path, wanders, "--simulate --test leader-backs-up")
+    assert status == 2 and "did not finish within" in out
+
+
+@pytest.mark.parametrize("line", ["y\\n", "y"])
+def test_a_flood_on_stderr_is_cut_off(line: str, tmp_path: Path) -> None:
+    """The node writes 250 MB or more before it replies."""
+    flood = before(
+        "self.voted_for = request[",
+        f"for _ in range(500 * (self.term == 100)): os.write(2, b'{line}' * 500_000)",
+        depth=3,
+    )
+    assert conformance(tmp_path, flood, "--test first-candidate-gets-the-vote")[0] == 0
+
+
+def test_a_failure_is_shown_even_if_store_cannot_be_written(tmp_path: Path) -> None:
+    (tmp_path / "store").touch()
+    args = "--simulate --test one-vote-in-a-term"
+    status, out = conformance(tmp_path, BUGS["one-vote-in-a-term"], args)
+    assert status == 1 and "Expected vote_granted=false" in out and "could not be saved" in out
 
 
 @pytest.mark.parametrize(
     ("program", "text"),
     [
-        (ROOT / "raft.py", 'a message of type "probe"'),
-        (ROOT / "tests/nodes/echo.py", "no handler for request_vote"),
-        ({'"vote_granted": granted': '"granted": granted'}, 'without a boolean "vote_granted"'),
-        ({'"request_vote_res"': '"request_vote_ok"'}, "is not a request_vote_res"),
-        ({'"candidate_id": self': '"preVote": True, "candidate_id": self'}, "uses Pre-Vote"),
-        ({'"prev_log_index": next': '"prev": next'}, 'without an integer "prev_log_index"'),
+        (ROOT / "raft.py", 'no message of type "probe"'),
+        (ROOT / "tests/nodes/echo.py", "n1 has no handler for request_vote"),
+        ({TIMER: "elif False:", "self.node.reply(msg, reply)": "pass"}, "no handler replies"),
+        ({'"vote_granted": granted': '"granted": granted'}, 'lacks a boolean "vote_granted"'),
+        ({'"request_vote_res"': '"vote_ok"'}, '{"request_vote_res": "vote_ok"}'),
+        ({'"candidate_id": self': '"preVote": True, "candidate_id": self'}, "support Pre-Vote"),
+        ({'"prev_log_index": next': '"prev": next'}, 'lacks an integer "prev_log_index"'),
+        ({'"op": op,': '"op": [*json.dumps(op).encode()],'}, "cannot find the written value"),
+        ({ENTRIES: f"[*map(json.dumps, {ENTRIES})]"}, "hold its term, 7001, as a number"),
+        (
+            before(
+                "self.node.rpc(peer, request", 'if request["entries"]: request["type"] = "copy"'
+            ),
+            'no message of type "copy"',
+        ),
+        (
+            {"self.next_index[peer] = self.last_index + 1": "self.next_index[peer] = 0"}
+            | {"self.log[next_index - 1]": "self.log[max(0, next_index - 1)]"},
+            "the log starts after -1",
+        ),
+        (
+            {SUCCESS: f'"match_index": request["prev_log_index"] + 1 + {COUNT}, {SUCCESS}'},
+            "peers would send match_index=2",
+        ),
+        (before(OBSERVE_CANDIDATE, 'msg["body"]["cluster"]'), "error on its first request_vote."),
+        (before("self.votes.add(peer)", 'reply["voter"]', depth=3), "its first request_vote_res"),
     ],
 )
 def test_other_messages_get_one_explanation(program: Any, text: str, tmp_path: Path) -> None:
     status, out = conformance(tmp_path, program, "--simulate")
-    assert status == 255 and out.count(text) == 1 and "failure" not in out
+    assert status == 255 and " ".join(out.split()).count(text) == 1, out
+    assert "failure" not in out and "--adapter FILE" in out
 
 
 def test_a_program_that_exits_gets_one_explanation(tmp_path: Path) -> None:
@@ -101,9 +192,15 @@ def test_an_unknown_test_is_a_usage_error(tmp_path: Path) -> None:
         ("failed undecided undecided", "undecided"),
         ("failed failed disturbed", None),
         ("disturbed " * runner.MAX_ATTEMPTS, "undecided"),
+        ("failed passed proof", "failed"),
+        ("proof passed passed", "failed"),
     ],
 )
-def test_a_failure_counts_only_if_it_repeats(attempts: str, result: str | None) -> None:
+def test_a_failure_counts_only_if_it_repeats_or_is_a_proof(
+    attempts: str, result: str | None
+) -> None:
     results: list[Any] = attempts.split()
-    outcome = runner._decide([runner.Outcome(each, Dialect()) for each in results])
+    proof = runner.Outcome("failed", Dialect(), is_proof=True)
+    outcomes = [proof if it == "proof" else runner.Outcome(it, Dialect()) for it in results]
+    outcome = runner._decide(outcomes)
     assert (outcome and outcome.result) == result

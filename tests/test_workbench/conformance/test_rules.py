@@ -9,6 +9,7 @@ import pytest
 from learn import simple_raft
 from learn.why import rules as why
 from support.raft_variants import BUGS, CORRECT, Edits, variant
+from workbench.conformance.adapter import Adapter
 from workbench.conformance.rules import RULES, Rule
 from workbench.conformance.runner import run_tests
 from workbench.model.options import Options
@@ -35,7 +36,7 @@ def problems(folder: Path, edits: Edits, rules: list[Rule] = RULES) -> dict[str,
     options = Options(
         bin=program, node_count=1, concurrency=1, seed=1, simulate=True, data_dirs=True
     )
-    outcomes = run_tests(rules, options, on_progress=lambda done: None)
+    outcomes = run_tests(rules, options, Adapter(), on_progress=lambda done: None)
     return {rule.name: each.result for rule, each in outcomes.items() if each.result != "passed"}
 
 

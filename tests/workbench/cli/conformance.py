@@ -14,6 +14,7 @@ from textwrap import fill
 from time import monotonic
 
 from workbench.cli import flags
+from workbench.conformance.adapter import FIELDS, OPTIONAL_FIELDS, Adapter, AdapterError
 from workbench.conformance.peers import NODE
 from workbench.conformance.rules import CHAPTERS, RULES, Rule
 from workbench.conformance.runner import Outcome, Outcomes, run_tests
@@ -24,7 +25,8 @@ from workbench.store import run_files
 DESCRIPTION = """\
 Tests your Raft against the rules of the Raft paper, one rule at a time. Each test
 starts one node, and plays its peers and clients with the messages of Maelstrom's
-tutorial. The real Maelstrom has no such command. See tests/learn/README.md.
+tutorial. If your messages differ, describe them with --adapter. The real Maelstrom
+has no such command. See tests/learn/README.md.
 
     ./maelstrom conformance --bin my_raft.py --chapter 3
 
@@ -35,6 +37,15 @@ passed to the node.
 DEFAULT_CHAPTER = 4  # the tutorial's last
 WIDTH = 100  # characters
 TUTORIAL_BUG = "The tutorial's own code has this bug too."
+ADAPTERS = """\
+The tests need a Raft without Pre-Vote, and these messages ([fields in brackets] may be absent):
+{messages}
+If yours differ, describe how in a Python file, and pass it with --adapter FILE. Each part of it is
+optional. The functions see your own names. See "Adapters" in tests/learn/README.md.
+  NAMES = {{"request_vote": "RequestVote"}}          # the name above, and yours
+  HARMLESS = ["sent_at"]                           # fields that your node sends, but does not need
+  def from_node(body): return body                 # changes what your node sends to a peer
+  def to_node(body, request, sender): return body  # changes a peer's request, or its reply"""
 NO_PROOF = """\
 That is no proof: one node cannot show a race or a missing fsync, and "never" means 1.5 s here.
 Test a whole cluster next."""
@@ -42,7 +53,7 @@ Test a whole cluster next."""
 
 def main(argv: list[str]) -> int:
     """Runs the tests, prints their results, and returns the exit status."""
-    options, rules, only = _parse(argv)
+    options, adapter, rules, only = _parse(argv)
     console, next_report = Console(), monotonic()
     count = "1 test" if len(rules) == 1 else f"{len(rules)} tests"
     what = f"{count} ({only} and those that it relies on)" if only else count
@@ -55,15 +66,15 @@ def main(argv: list[str]) -> int:
             next_report = monotonic()
             console.progress(f"{done} of {count} finished")
 
-    outcomes = run_tests(rules, options, on_progress)
+    outcomes = run_tests(rules, options, adapter, on_progress)
     console.progress("")
-    status = _report(console, rules, outcomes, options)
+    status = _report(console, rules, outcomes, options, adapter)
     console.close()
     return status
 
 
-def _parse(argv: list[str]) -> tuple[Options, list[Rule], str | None]:
-    """Returns the options, the tests to run, and the name given with --test."""
+def _parse(argv: list[str]) -> tuple[Options, Adapter, list[Rule], str | None]:
+    """Returns the options, the adapter, the tests to run, and the name given with --test."""
     parser = flags.Parser(
         prog="maelstrom conformance",
         description=DESCRIPTION,
@@ -81,6 +92,12 @@ def _parse(argv: list[str]) -> tuple[Options, list[Rule], str | None]:
         help=f"test this chapter and the earlier ones: {chapters} (default: %(default)s)",
     )
     add("--test", metavar="NAME", help="run only this test, after the few that it relies on")
+    add(
+        "--adapter",
+        type=Path,
+        metavar="FILE",
+        help="a few lines of Python that say how the node's messages differ from the tutorial's",
+    )
     add("--simulate", action="store_true", help="run a node built on node.py in virtual time")
     add(
         "--seed",
@@ -108,17 +125,22 @@ def _parse(argv: list[str]) -> tuple[Options, list[Rule], str | None]:
         simulate=args.simulate,
         data_dirs=True,
     )
-    return options, rules, args.test
+    try:
+        return options, Adapter(args.adapter), rules, args.test
+    except AdapterError as error:
+        parser.exit(flags.CRASH_STATUS, f"{error}\n")
 
 
-def _report(console: Console, rules: Sequence[Rule], outcomes: Outcomes, options: Options) -> int:
+def _report(
+    console: Console, rules: Sequence[Rule], outcomes: Outcomes, options: Options, adapter: Adapter
+) -> int:
     """Prints the counts and the first failure, and returns the exit status."""
     problems = [rule for rule, outcome in outcomes.items() if outcome.result != "passed"]
     # A test may be undecided only because of the bug that fails another.
     problems.sort(key=lambda rule: outcomes[rule].result == "undecided")
     if problems and (first := outcomes[problems[0]]).result == "unsupported":
         console.print("\nThis program cannot be tested.\n", RED)
-        console.print("\n\n".join(filter(None, [first.transcript, first.text])))
+        console.print("\n\n".join(filter(None, _refusal(first, adapter))))
         return flags.CRASH_STATUS
 
     console.print("\n".join(["", *_counts(rules, outcomes), ""]))
@@ -133,8 +155,25 @@ def _report(console: Console, rules: Sequence[Rule], outcomes: Outcomes, options
     is_failure = first.result != "undecided"
     title = "First failure" if is_failure else "This test could not reach its rule"
     console.print(f"{title}: {rule.name}\n", RED if is_failure else YELLOW)
-    console.print("\n\n".join(filter(None, _details(rule, first, options))))
+    console.print("\n\n".join(filter(None, _details(rule, first, options, adapter))))
     return 1 if is_failure else 2
+
+
+def _refusal(outcome: Outcome, adapter: Adapter) -> Iterator[str]:
+    """Yields the paragraphs that say why a program cannot be tested, and what to do."""
+    yield outcome.transcript
+    lines = outcome.text.splitlines()  # an indented one is a quotation
+    yield "\n".join(line if line.startswith(" ") else _fill(line) for line in lines)
+    if not adapter.path and (outcome.transcript or outcome.received):
+        messages = (
+            f"  {name}: {', '.join(FIELDS[name])}, [{', '.join(OPTIONAL_FIELDS[name])}]"
+            for name in FIELDS
+        )
+        yield ADAPTERS.format(messages="\n".join(messages))
+
+
+def _fill(text: str) -> str:
+    return fill(text, WIDTH, break_long_words=False, break_on_hyphens=False)
 
 
 def _counts(rules: Sequence[Rule], outcomes: Outcomes) -> Iterator[str]:
@@ -154,7 +193,7 @@ def _summary(rule: Rule, outcome: Outcome) -> str:
     return f"{rule.name}. {TUTORIAL_BUG}" if rule.is_tutorial_bug else rule.name
 
 
-def _details(rule: Rule, outcome: Outcome, options: Options) -> Iterator[str]:
+def _details(rule: Rule, outcome: Outcome, options: Options, adapter: Adapter) -> Iterator[str]:
     """Yields the paragraphs that describe a test that did not pass."""
     statement, *hints = rule.paragraphs
     yield fill(f"{statement[:-1]} (section {rule.section})." if rule.section else statement, WIDTH)
@@ -163,11 +202,20 @@ def _details(rule: Rule, outcome: Outcome, options: Options) -> Iterator[str]:
     if outcome.result == "failed":
         yield fill(" ".join([*hints, *[TUTORIAL_BUG] * rule.is_tutorial_bug]), WIDTH)
     command = [launcher(), "conformance", "--bin", shown_path(options.bin), "--test", rule.name]
+    command += ["--adapter", str(adapter.path)] if adapter.path else []
     command += ["--simulate", "--seed", str(options.seed)] if options.simulate else []
     command += ["--", *options.args] if options.args else []
     if outcome.files:
+        yield _save(outcome)
+    yield f"To run this test again:\n{shlex.join(command)}"
+
+
+def _save(outcome: Outcome) -> str:
+    """Saves the files of an attempt in store/. Returns where they are, or why they are not."""
+    try:
         folder = run_files.create_folder("conformance")
         for name, data in outcome.files.items():
             (folder / name).write_bytes(data)
-        yield f"{NODE}'s log and all messages are in {folder.relative_to(Path.cwd())}."
-    yield f"To run this test again:\n{shlex.join(command)}"
+    except OSError as error:
+        return f"{NODE}'s log and the messages could not be saved in store/: {error.strerror}"
+    return f"{NODE}'s log and all messages are in {folder.relative_to(Path.cwd())}."

@@ -7,6 +7,7 @@ starts one node, n1, and plays the part of its peers and its clients.
     rules        the tests; start here
     script       the steps that a test is written in
     peers        the node, and the peers and clients around it
+    adapter      translates the messages of a node that does not use the tutorial's
     dialect      what varies between implementations: indexes, entries and timeouts
     transcript   the messages of a failed test, as text
     runner       runs the tests side by side, and repeats those that do not pass

@@ -12,10 +12,11 @@ from functools import reduce
 from operator import getitem
 from typing import Any, NamedTuple
 
+from workbench.model.protocol import Body
+
 MIN_TIMEOUT, MAX_TIMEOUT = 0.15, 10.0  # seconds; the election timeouts that the tests allow for
-FIRST_VALUE = (
-    9001  # clients write 9001, 9002, ..., which no other field of an entry is likely to be
-)
+# Clients write 9001, 9002, ..., which no other field of an entry is likely to be.
+FIRST_VALUE, MAX_CLIENTS = 9001, 150
 
 Path = tuple[str | int, ...]  # the keys that lead to a part of a JSON value
 
@@ -43,13 +44,29 @@ class Dialect:
     # The end of an empty log, which may differ between the two kinds of request.
     empty_in_votes: Position | None = None
     empty_in_appends: Position | None = None
+    starts_with_own_term: bool = False  # whether that is its prev_log_term at the start of the log
     samples: list[Sample] = field(default_factory=list)  # of the first writes, in order
+    # By a kind of message and one of its fields, a message in which the node sent that field
+    examples: dict[tuple[str, str], Body] = field(default_factory=dict)
+
+    @property
+    def log_start(self) -> Position:
+        """Where an empty log ends, in the numbers of the node's append_entries."""
+        return self.empty_in_appends or self.empty_in_votes or Position(0, 0)
+
+    def learn_log_start(self, previous: Position, term: int) -> None:
+        """Learns from the previous entry in an append_entries of a node that had an empty log.
+
+        That is the start of the log, unless the node has already appended a no-op.
+        """
+        is_no_op = previous.term == term and previous.at > self.log_start.at
+        if not (self.empty_in_appends or is_no_op):
+            self.empty_in_appends, self.starts_with_own_term = previous, previous.term == term
 
     def make_entry(self, number: int, term: int, index: int) -> Any:
         """Returns the entry of the nth write (from 0), as if it had this term and index."""
         sample = self.samples[number]
-        # n1 made the sample, and may have put an id of its own into it that it will use again.
-        entry = json.loads(re.sub(r"\bn1\b", "n2", json.dumps(sample.entry)))
+        entry = as_from_n2(sample.entry)
         for path in self._paths_of("term"):
             _at(entry, path[:-1])[path[-1]] = term
         for path in self._paths_of("at"):
@@ -74,6 +91,11 @@ class Dialect:
         return [path for path, _ in set.intersection(*candidates)] if candidates else []
 
 
+def as_from_n2(data: Any) -> Any:
+    """Returns a copy of what n1 made, without any id of its own that it may use again."""
+    return json.loads(re.sub(r"\bn1\b", "n2", json.dumps(data)))
+
+
 def values_in(data: Any) -> list[int]:
     """Returns the clients' values in an entry or a message, even inside JSON text or Base64."""
     text = json.dumps(data)
@@ -81,7 +103,7 @@ def values_in(data: Any) -> list[int]:
         with suppress(ValueError):
             text += b64decode(word).decode()
     numbers = map(int, re.findall(r"(?<![\w.-])(\d{4})(?:\.0)?(?![\w.-])", text))
-    return [number for number in numbers if FIRST_VALUE <= number < FIRST_VALUE + 100]
+    return [number for number in numbers if FIRST_VALUE <= number < FIRST_VALUE + MAX_CLIENTS]
 
 
 def _integers(value: Any, path: Path = ()) -> Iterator[tuple[Path, int]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -11,7 +12,10 @@ from typing import Any, Literal, NamedTuple, TypeVar
 
 from workbench.checkers.raft.parser import is_pre_vote_field
 from workbench.clock import now, now_ns
-from workbench.conformance.dialect import Dialect, Position, values_in
+from workbench.conformance.adapter import ALL_FIELDS, FIELDS, Adapter
+from workbench.conformance.dialect import MAX_CLIENTS, Dialect, Position, values_in
+from workbench.model.history import shorten
+from workbench.model.journal import MAX_BODY_CHARS
 from workbench.model.protocol import Body, Message
 from workbench.model.record import Record
 from workbench.run import Observer
@@ -21,30 +25,17 @@ from workbench.run.tasks import Tasks
 from workbench.run.validation import Validator
 
 NODE = "n1"
-MAX_CLIENTS = 50
+MAX_INDEX = 1_000  # no test makes a log nearly as long
+MAX_LOG_BYTES = 4_000_000  # of the node's stderr
 MAX_RATE = 2_000  # messages per second
 REPLY_DELAY = 0.005  # seconds; keeps a leader that sends again after each reply from spinning
-# The tutorial's messages. A node may add other fields.
-FIELDS: dict[str, dict[str, type]] = {
-    "request_vote": {"term": int, "candidate_id": str, "last_log_index": int, "last_log_term": int},
-    "request_vote_res": {"term": int, "vote_granted": bool, "in_reply_to": int},
-    "append_entries": {
-        "term": int,
-        "leader_id": str,
-        "prev_log_index": int,
-        "prev_log_term": int,
-        "entries": list,
-        "leader_commit": int,
-    },
-    "append_entries_res": {"term": int, "success": bool, "in_reply_to": int},
-}
 JSON_TYPES = {int: "an integer", str: "a string", bool: "a boolean", list: "a list"}
 
 # Why an attempt did not pass:
 #   failed       the node broke the test's rule
 #   undecided    the node never reached the state in which the rule applies
 #   disturbed    the node's election timer fired in the middle of the script
-#   unsupported  the program does not start, or does not speak the tutorial's messages
+#   unsupported  the program does not start, or lacks an adapter for its messages
 Problem = Literal["failed", "undecided", "disturbed", "unsupported"]
 Value = TypeVar("Value")
 
@@ -55,8 +46,10 @@ class Sent:
 
     id: int  # in the journal
     time: float
+    src: str  # a node may forward a request in its client's name
     dest: str
-    body: Body
+    body: Body  # with the tutorial's names
+    own_body: Body  # as the node sent it
 
     @property
     def term(self) -> int:
@@ -69,6 +62,7 @@ class Append(Sent):
 
     prev_index: int
     commit_index: int
+    values: list[list[int]]  # for each entry, the clients' values in it
 
     @property
     def last_index(self) -> int:
@@ -76,8 +70,8 @@ class Append(Sent):
 
     def index_of(self, request: Request) -> int | None:
         """Returns the index of the entry with a client's write, if this message carries it."""
-        entries = enumerate(self.body["entries"], self.prev_index + 1)
-        return next((at for at, entry in entries if request.value in values_in(entry)), None)
+        entries = enumerate(self.values, self.prev_index + 1)
+        return next((at for at, values in entries if request.value in values), None)
 
 
 class Request(NamedTuple):
@@ -89,22 +83,55 @@ class Request(NamedTuple):
 
 
 class Stopped(Exception):
-    """Ends an attempt. `culprit` is the message that is wrong, if there is one."""
+    """Ends an attempt. `culprit` is the message that is wrong, if there is one.
 
-    def __init__(self, problem: Problem, text: str, culprit: Sent | None = None) -> None:
-        self.problem, self.text, self.culprit = problem, text, culprit
+    `is_proof` means that no correct node does this, however it orders and delays its work. Any
+    other failure counts only if it repeats.
+    """
+
+    def __init__(
+        self, problem: Problem, text: str, culprit: Sent | None = None, is_proof: bool = False
+    ) -> None:
+        self.problem, self.text, self.culprit, self.is_proof = problem, text, culprit, is_proof
+
+
+def refusal(text: str, culprit: Sent | None = None) -> Stopped:
+    """Returns the reason why the node cannot be tested, with the message that shows it."""
+    if culprit:
+        text = f"{NODE} sent:\n{quote(culprit.own_body)}\n{text}"
+    return Stopped("unsupported", text, culprit, is_proof=True)
+
+
+def quote(body: Body) -> str:
+    """Formats a message as an indented line of JSON."""
+    return f"  {shorten(json.dumps(body), MAX_BODY_CHARS)}"
+
+
+def kind_of(body: Body) -> str:
+    """Returns the type of one of Raft's messages. An acceptance and a rejection are two kinds."""
+    outcomes = (field for field, kind in FIELDS[body["type"]].items() if kind is bool)
+    return " ".join([body["type"], *(f"with {it}={json.dumps(body[it])}" for it in outcomes)])
 
 
 class Peers:
-    """Collects what the node sends. As its followers, they also answer its append_entries."""
+    """Collects what the node sends. As its followers, they also answer its append_entries.
 
-    def __init__(self, record: Record, dialect: Dialect) -> None:
-        self.dialect, self.tasks = dialect, Tasks()
+    This is the only place where messages are translated with the adapter.
+    """
+
+    def __init__(self, record: Record, dialect: Dialect, adapter: Adapter) -> None:
+        self.dialect, self.adapter, self.tasks = dialect, adapter, Tasks()
         self.peers = [peer for peer in record.options.node_ids if peer != NODE]
         self.clients: list[str] = []
         self.requests: list[Request] = []
         self.sent: list[Sent] = []  # all that the node has sent, in order
         self.appends: list[Append] = []
+        self.replies = defaultdict[tuple[str, float], list[Sent]](list)  # by dest and in_reply_to
+        self.prev_indexes = defaultdict[str, set[int]](set)  # of the appends to each peer
+        self.received: list[
+            tuple[str, Body]
+        ] = []  # from its peers: each kind, and the body as sent
+        self._last_msg_ids: dict[tuple[str, str], int] = {}  # by the peer and the type of the reply
 
         # Which append_entries are answered. The others wait in `unanswered`, as if delayed.
         self.answers: Callable[[Append], bool] = lambda append: False
@@ -118,6 +145,7 @@ class Peers:
         self.cluster = Cluster(
             record, self._network, validator, self.tasks, Observer(), lambda client: None
         )
+        self.cluster.nodes[NODE].log.room = MAX_LOG_BYTES
         for peer in self.peers:
             self._network.connect(peer, self._receive)
 
@@ -127,24 +155,29 @@ class Peers:
         self.clients = [self._network.add_client(self._receive) for _ in range(MAX_CLIENTS)]
 
     def send(self, src: str, body: Body) -> int:
-        """Sends the node a request, and returns its msg_id."""
-        body = {"msg_id": next(self._msg_ids), **body}
-        self._network.send({"src": src, "dest": NODE, "body": body})
-        return int(body["msg_id"])
+        """Sends the node a message, and returns its msg_id."""
+        return self._send(src, {"msg_id": next(self._msg_ids), **body}, request=None)
 
     def reply(self, request: Sent, **fields: Any) -> None:
-        """Replies to one of the node's requests, by default in that request's term."""
+        """Replies to one of the node's requests of Raft, by default in that request's term."""
         body = {"type": f"{request.body['type']}_res", "term": request.term, **fields}
-        if "msg_id" in request.body:
+        if request.body.get("msg_id") is not None:
             body["in_reply_to"] = request.body["msg_id"]
-        self._network.send({"src": request.dest, "dest": NODE, "body": body})
+        self._send(request.dest, {**body, "msg_id": next(self._msg_ids)}, request.own_body)
+
+    def _send(self, src: str, body: Body, request: Body | None) -> int:
+        msg_id: int = body["msg_id"]
+        if body["type"] in FIELDS:
+            self._last_msg_ids[src, f"{body['type']}_res"] = msg_id
+            kind, body = kind_of(body), self.adapter.to_node(body, request, src)
+            self.received.append((kind, dict(body)))  # a simulated node may change the body
+        self._network.send({"src": src, "dest": NODE, "body": body})
+        return msg_id
 
     def matches(self, append: Append) -> bool:
         """Whether the receiver of an append_entries has the entry before its entries."""
-        if append.prev_index == 0:
-            return bool(append.body["prev_log_term"] != append.term)  # see `_on_append_entries`
         terms = self.logs[append.dest][append.prev_index - 1 : append.prev_index]
-        return append.body["prev_log_term"] in terms
+        return append.prev_index == 0 or append.body["prev_log_term"] in terms
 
     def answer(self, append: Append) -> None:
         """Handles an append_entries as a correct follower would."""
@@ -155,7 +188,8 @@ class Peers:
                 term = self.dialect.term_of(entry) or append.term
                 if log[offset : offset + 1] != [term]:
                     log[offset:] = [term]
-        self.reply(append, success=success)
+        match_index = self.dialect.log_start.at + (append.last_index if success else 0)
+        self.reply(append, success=success, match_index=match_index)
         self._news.set()
 
     async def wait(self, condition: Callable[[], Value], seconds: float) -> Value:
@@ -169,48 +203,78 @@ class Peers:
         return value
 
     def _receive(self, message: Message) -> None:
-        sent = Sent(message["id"], now(), message["dest"], message["body"])
+        body = message["body"]
+        sent = Sent(message["id"], now(), message["src"], message["dest"], body, body)
         if sent.dest in self.peers:
-            self._check_format(sent)
-            if sent.body.get("type") == "append_entries":
-                sent = self._on_append_entries(sent)
+            sent = self._from_node(sent)
         self.sent.append(sent)
+        if isinstance(in_reply_to := sent.body.get("in_reply_to"), int | float):
+            self.replies[sent.dest, in_reply_to].append(sent)
         if len(self.sent) > MAX_RATE and sent.time - self.sent[-MAX_RATE].time < 1:
             raise Stopped(
                 "failed", f"Message storm: {NODE} sent {MAX_RATE:,} messages in a second."
             )
         self._news.set()
 
-    def _check_format(self, sent: Sent) -> None:
-        body, name = sent.body, str(sent.body.get("type"))
+    def _from_node(self, sent: Sent) -> Sent:
+        """Translates and checks a message to a peer."""
+        body = sent.body = self.adapter.from_node(sent.own_body)
+        name = str(body.get("type"))
+        if any(value and is_pre_vote_field(field) for field, value in body.items()):
+            raise refusal("The tests do not support Pre-Vote. Turn it off for them.", sent)
+        if name not in FIELDS:
+            # A node may forward a client's request in any form.
+            if not (body.get("in_reply_to") or self.requests or name in self.adapter.harmless):
+                raise self.unknown_type(sent)
+            return sent
         if name == "append_entries" and body.get("entries", []) is None:
             body["entries"] = []  # Go encodes an empty slice as null
-        for field, kind in FIELDS.get(name, {}).items():
-            if type(body.get(field)) is not kind:
-                text = f'{NODE} sent {name} without {JSON_TYPES[kind]} "{field}".'
-                raise Stopped("unsupported", text, sent)
-        if any(value and is_pre_vote_field(field) for field, value in body.items()):
-            raise Stopped("unsupported", f"{NODE} uses Pre-Vote.", sent)
-        # A node may forward a client's request in any form.
-        if name not in FIELDS and "in_reply_to" not in body and not self.requests:
-            raise Stopped("unsupported", f'{NODE} sent a peer a message of type "{name}".', sent)
+        self._check_fields(sent)
+        for field in sent.own_body:
+            self.dialect.examples.setdefault((kind_of(body), field), sent.own_body)
+        # A peer has one open request at a time, so a reply need not say which one it is for.
+        body["in_reply_to"] = body.get("in_reply_to") or self._last_msg_ids.get((sent.dest, name))
+        return self._on_append_entries(sent) if name == "append_entries" else sent
+
+    def unknown_type(self, sent: Sent) -> Stopped:
+        name = json.dumps(sent.body.get("type"))
+        return refusal(
+            f"The tutorial has no message of type {name}. If it has one for the same purpose, put "
+            f"that in an adapter's NAMES. If the peers can ignore it, put {name} in HARMLESS.",
+            sent,
+        )
+
+    def _check_fields(self, sent: Sent) -> None:
+        body, name = sent.body, sent.body["type"]
+        if missing := [
+            f'{JSON_TYPES[kind]} "{self.adapter.name(name, field)}"'
+            for field, kind in ALL_FIELDS[name].items()
+            if type(body.get(field)) is not kind
+            and (field in FIELDS[name] or body.get(field) is not None)
+        ]:
+            raise refusal(
+                f"This {name} lacks {' and '.join(missing)}. If a field has another name, put that "
+                "in an adapter's NAMES. If it has another form, or is left out when it is zero or "
+                "false, have from_node supply it.",
+                sent,
+            )
 
     def _on_append_entries(self, sent: Sent) -> Append:
-        body, dialect = sent.body, self.dialect
+        body = sent.body
         previous = Position(body["prev_log_term"], body["prev_log_index"])
-        # A first leader's previous entry is the start of its log, unless it is one of its own.
-        if not dialect.empty_in_appends and previous.term != sent.term:
-            dialect.empty_in_appends = previous
-        origin = (dialect.empty_in_appends or previous).at
+        self.dialect.learn_log_start(previous, sent.term)
+        origin = self.dialect.log_start.at
         append = Append(
             **vars(sent),
             prev_index=previous.at - origin,
             commit_index=body["leader_commit"] - origin,
+            values=[*map(values_in, body["entries"])],
         )
-        if append.prev_index < 0:
-            text = f"Expected a prev_log_index of at least {origin}, where {NODE}'s log starts."
-            raise Stopped("failed", text, sent)
+        if not 0 <= append.prev_index < MAX_INDEX:
+            text = f"Expected a prev_log_index inside {NODE}'s log, which starts after {origin}."
+            raise Stopped("failed", text, sent, is_proof=True)
         self.appends.append(append)
+        self.prev_indexes[append.dest].add(append.prev_index)
         if self.answers(append):
             asyncio.get_running_loop().call_later(REPLY_DELAY, self.answer, append)
         else:

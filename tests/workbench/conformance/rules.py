@@ -17,8 +17,9 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from workbench.clock import now
-from workbench.conformance.dialect import MIN_TIMEOUT
-from workbench.conformance.peers import Stopped
+from workbench.conformance.adapter import FIELDS
+from workbench.conformance.dialect import MAX_CLIENTS, MIN_TIMEOUT, values_in
+from workbench.conformance.peers import NODE, Stopped, refusal
 from workbench.conformance.script import NEVER, Script, given
 
 Test = Callable[[Script], Awaitable[None]]
@@ -70,29 +71,50 @@ def rule(
 
 
 @rule(2, "5.2", prerequisite=True)
+async def follower_campaigns(n1: Script) -> None:
+    """A follower that hears from no leader starts a new term, and asks every peer for its vote."""
+    try:
+        await n1.campaigns()
+    except Stopped:  # is it a Raft at all?
+        if not (n1.sent or await n1.request_vote("n2", term=100)):
+            raise refusal(
+                "n1 starts no election, and no handler replies to request_vote."
+            ) from None
+        raise
+
+
+@rule(2, "5.2", prerequisite=True)
 async def first_candidate_gets_the_vote(n1: Script) -> None:
     """A node adopts a candidate's later term, and votes for the first candidate of that term.
 
-    A node that has just started knows no leader, so it has no reason to ignore a candidate.
+    A node that has just started knows no leader, so it has no reason to ignore a candidate. Check
+    the comparison of logs too: a later last term makes a log more up to date (section 5.4.1).
     """
-    await n1.votes_for("n2", term=100, log=[1, 1, 1], because="n1 has not voted in term 100")
+    because = "n1 has not voted in term 100, and n2's log is more up to date than n1's empty one"
+    await n1.votes_for("n2", term=100, log=[1, 1, 1], because=because)
+
+
+@rule(2, "5.1", prerequisite=True)
+async def refused_candidate_gets_a_reply(n1: Script) -> None:
+    """A node replies to a request_vote even if it refuses, and so tells the candidate its term."""
+    with given():
+        await n1.votes_for("n2", term=200, log=[1, 1, 1])
+    n1.replied(await n1.request_vote("n2", term=100, log=[1, 1, 1]))
 
 
 @rule(2, "", prerequisite=True)
 async def two_messages_at_once(n1: Script) -> None:
     """If two messages arrive in one read from stdin, the node handles both.
 
-    Split the input at each newline, and keep an incomplete line for the next read.
+    The usual cause is select() followed by a buffered readline(), which reads both lines and
+    returns one. select() does not see the other in the buffer. Read stdin on a thread of its own,
+    or use os.read() and split the input at each newline.
     """
-    replies = await asyncio.gather(n1.request_vote("n2", 100), n1.request_vote("n3", 100))
-    if not all(replies):
+    with given():
+        await n1.votes_for("n2", term=100, log=[1, 1, 1])
+    requests = n1.request_vote("n3", 200, [1, 1, 1]), n1.request_vote("n2", 300, [1, 1, 1])
+    if not all(await asyncio.gather(*requests)):
         raise Stopped("failed", "Expected a reply to each of the two requests.")
-
-
-@rule(2, "5.2", prerequisite=True)
-async def follower_campaigns(n1: Script) -> None:
-    """A follower that hears from no leader starts a new term, and asks every peer for its vote."""
-    await n1.campaigns()
 
 
 @rule(2, "5.2", prerequisite=True)
@@ -104,18 +126,22 @@ async def voter_campaigns(n1: Script) -> None:
 
 
 @rule(2, "5.4.1")
+async def empty_log_claims_no_term(n1: Script) -> None:
+    """last_log_term is the term of the candidate's last entry, and not its current term.
+
+    Otherwise an empty log would count as more up to date than one with committed entries.
+    """
+    with given():
+        await n1.votes_for("n2", term=100, log=[1, 1, 1])
+        request = (await n1.campaigns())["n2"]
+    if request.body["last_log_term"] >= 100:
+        raise n1.violation("Expected a last_log_term such as 0: n1's log is empty.", request)
+
+
+@rule(2, "5.4.1")
 async def equal_log_gets_the_vote(n1: Script) -> None:
     """A candidate whose log equals the voter's is up to date, and gets the vote."""
     await n1.votes_for("n2", term=100, because="both logs are empty")
-
-
-@rule(2, "5.2")
-async def one_vote_in_a_term(n1: Script) -> None:
-    """A node votes for only one candidate in each term."""
-    with given():
-        await n1.votes_for("n2", term=100)
-    for _ in range(2):  # a refusal must not change the vote
-        await n1.refuses("n3", term=100, because="n1 has voted for n2 in term 100")
 
 
 @rule(2, "5.2")
@@ -124,6 +150,22 @@ async def new_vote_in_a_new_term(n1: Script) -> None:
     with given():
         await n1.votes_for("n2", term=100)
     await n1.votes_for("n3", term=200, because="n1 has not voted in term 200")
+
+
+@rule(2, "5.2")
+async def one_vote_in_a_term(n1: Script) -> None:
+    """A node votes for only one candidate in each term."""
+    for term in range(100, 1100, 100):  # a race shows only in some terms
+        with given():
+            await n1.votes_for("n2", term)
+        for _ in range(2):  # a refusal must not change the vote
+            await n1.refuses("n3", term, because=f"n1 has voted for n2 in term {term}")
+    for term in range(1100, 2100, 100):
+        replies = await asyncio.gather(n1.request_vote("n2", term), n1.request_vote("n3", term))
+        votes = [reply for reply in map(n1.replied, replies) if reply.body["vote_granted"]]
+        if len(votes) > 1:
+            second = max(votes, key=lambda vote: vote.id)
+            raise n1.violation(f"Expected vote_granted=false: n1 has voted in term {term}.", second)
 
 
 @rule(2, "5.2")
@@ -148,7 +190,7 @@ async def later_term_in_a_vote_reply(n1: Script) -> None:
     with given():
         campaign = await n1.campaigns()
     n1.vote(campaign["n2"], granted=False, term=200)
-    await n1.pause()
+    await n1.assume_handled()
     await n1.refuses("n3", term=100, because="n2's reply has told n1 of term 200")
 
 
@@ -171,22 +213,35 @@ async def campaigning_resets_the_timer(n1: Script) -> None:
 
 @rule(2, "5.2", nodes=5)
 async def timeouts_are_random(n1: Script) -> None:
-    """A node picks a new random timeout for each election, so that votes rarely split twice."""
+    """A node picks a new random timeout for each election, so that votes rarely split twice.
+
+    The paper suggests a range from one timeout to two. Waits that differ by less than an eighth
+    cannot be told from a fixed timeout and the jitter of the loop that checks it.
+    """
     waits: list[float] = []
     with given():
         last = (await n1.campaigns())["n2"]
-        while len(waits) < 3 or sum(waits) < 6:
+        for _ in range(12):
             previous, last = last, (await n1.campaigns())["n2"]
             waits.append(last.time - previous.time)
-            if max(waits) > 1.02 * min(waits):
+            if max(waits) > 1.125 * min(waits):
                 return
-    raise Stopped("failed", f"Expected different waits, but each took {waits[0]:.1f} s.")
+    text = f"Expected different waits, but all took from {min(waits):.2f} to {max(waits):.2f} s."
+    raise Stopped("failed", text)
 
 
 @rule(2, "5.2")
 async def granting_resets_the_timer(n1: Script) -> None:
-    """Granting a vote resets the election timer, which gives the candidate time to win."""
-    await n1.does_not_campaign_during(lambda: n1.request_vote("n2", term=n1.term + 100))
+    """Granting a vote resets the election timer, which gives the candidate time to win.
+
+    Reset it wherever the node grants a vote, and not only if the request has a later term.
+    """
+    with given():
+        await n1.votes_for("n2", term=100)
+    again = await n1.request_vote("n2", term=100)
+    # A node need not grant the same vote twice. Then only a new term lets it grant another.
+    step = 0 if again and again.body["vote_granted"] else 100
+    await n1.does_not_campaign_during(lambda: n1.request_vote("n2", term=n1.term + step))
 
 
 @rule(2, "5.2")
@@ -194,7 +249,8 @@ async def refusing_does_not_reset_the_timer(n1: Script) -> None:
     """Refusing a vote does not reset the election timer."""
     with given():
         await n1.votes_for("n2", term=100)
-    await n1.campaigns_despite(lambda: n1.request_vote("n3", term=100))
+    because = "n1 has voted for n2 in term 100"
+    await n1.campaigns_despite(lambda: n1.withholds_vote("n3", term=100, because=because))
 
 
 # Chapter 3: replication. First, what makes a candidate win.
@@ -203,7 +259,18 @@ async def refusing_does_not_reset_the_timer(n1: Script) -> None:
 @rule(3, "5.2", nodes=5, prerequisite=True)
 async def majority_wins(n1: Script) -> None:
     """A candidate with the votes of a majority, its own included, leads and sends heartbeats."""
-    await n1.wins(voters=["n2", "n3"])
+    await n1.wins(voters=["n2", "n3"], followers=[])
+
+
+@rule(3, "5.3", prerequisite=True)
+async def leader_gets_a_reply(n1: Script) -> None:
+    """A node replies to each append_entries, whether it accepts or rejects it.
+
+    prev_log_index may lie beyond the end of the node's log.
+    """
+    await n1.elect(followers=[])  # its own append_entries shows where its log starts
+    n1.replied(await n1.append_entries("n2", term=100))
+    n1.replied(await n1.append_entries("n2", term=100, prev=[100, 100, 100]))
 
 
 @rule(3, "5.3", nodes=5, prerequisite=True)
@@ -269,7 +336,7 @@ async def deposed_candidate_does_not_win(n1: Script) -> None:
     with given():
         campaign = await n1.campaigns()
     n1.vote(campaign["n2"], granted=False, term=100)
-    await n1.pause()
+    await n1.assume_handled()
     n1.vote(campaign["n3"])
     await n1.does_not_lead("n1's election ended when it saw term 100")
 
@@ -285,18 +352,40 @@ async def follower_appends(n1: Script) -> None:
     await n1.has_log([100, 100, 100], because="n1 has accepted three entries of term 100")
 
 
+@rule(3, "5.2")
+async def candidate_follows_the_winner(n1: Script) -> None:
+    """A candidate accepts the leader of its own term."""
+    with given():
+        await n1.campaigns()
+    await n1.accepts("n2", term=n1.term, because=f"n2 has won the election of term {n1.term}")
+
+
+@rule(3, "5.2", nodes=5)
+async def voter_follows_the_winner(n1: Script) -> None:
+    """A node accepts the leader of its term, even if it has voted for another candidate."""
+    with given():
+        await n1.votes_for("n3", term=100)
+    await n1.accepts("n2", term=100, because="n2 has won term 100 without n1's vote")
+
+
 @rule(3, "5.1")
 async def stale_leader_is_rejected(n1: Script) -> None:
     """An append_entries of an earlier term is rejected, and the reply has the current term."""
     with given():
         await n1.accepts("n2", term=200)
     await n1.rejects("n3", term=100, entries=[100], because="n1 is in term 200")
+    await n1.has_log([], because="n1 has rejected the only entry that it was sent")
 
 
 @rule(3, "5.3")
 async def gap_is_rejected(n1: Script) -> None:
     """A follower rejects entries if it has no entry at prev_log_index."""
     await n1.rejects("n2", term=100, prev=[100], entries=[100], because="n1's log is empty")
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    for prev in [100, 100], [100, 100, 100]:
+        await n1.rejects("n2", term=100, prev=prev, entries=[100], because="n1 has only one entry")
+    await n1.has_log([100], because="n1 has accepted one entry, and rejected the others")
 
 
 @rule(3, "5.3", nodes=5)
@@ -305,6 +394,15 @@ async def wrong_previous_term_is_rejected(n1: Script) -> None:
     with given():
         await n1.accepts("n2", term=100, entries=[100])
     await n1.rejects("n3", term=200, prev=[200], entries=[200], because="n1's entry has term 100")
+
+
+@rule(3, "5.3", nodes=5)
+async def earlier_previous_term_is_rejected(n1: Script) -> None:
+    """The terms at prev_log_index must be equal. A later one in the follower's log is no match."""
+    with given():
+        await n1.accepts("n2", term=200, entries=[100, 200, 200])
+    because = "n1's second entry has term 200"
+    await n1.rejects("n3", term=300, prev=[100, 100], entries=[300], because=because)
 
 
 @rule(3, "5.3", nodes=5)
@@ -325,6 +423,30 @@ async def conflict_truncates(n1: Script) -> None:
         await n1.accepts("n2", term=100, entries=[100, 100, 100])
     await n1.accepts("n3", term=200, prev=[100], entries=[200], because="the first entry matches")
     await n1.has_log([100, 200], because="n3's entry replaces the second and the third")
+
+
+@rule(3, "5.3", nodes=5)
+async def any_conflict_truncates(n1: Script) -> None:
+    """A conflict may be at any entry of a message, and the follower's term may be the later one."""
+    with given():
+        await n1.accepts("n2", term=200, entries=[100, 200, 200, 200])
+    await n1.accepts("n3", term=300, entries=[100, 100, 300], because="they start the log")
+    because = "n3's entries have replaced all but the first"
+    await n1.rejects("n3", term=300, prev=[100, 100, 300, 300], because=because)
+    await n1.accepts("n3", term=300, prev=[100, 100, 300], because=because)
+    await n1.accepts("n3", term=300, prev=[100, 100], entries=[300], because=because)
+    await n1.has_log([100, 100, 300], because=because)
+
+
+@rule(3, "5.3")
+async def resent_entries_are_not_appended_again(n1: Script) -> None:
+    """A follower appends only those entries of a message that it does not have yet."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100, 100])
+    await n1.accepts("n2", term=100, entries=[100, 100], because="n1 has these entries")
+    await n1.rejects("n2", term=100, prev=[100, 100, 100], because="n1 got the same two twice")
+    await n1.accepts("n2", term=100, prev=[100], entries=[100, 100], because="n1 has the first")
+    await n1.has_log([100, 100, 100], because="n2 has sent only three different entries")
 
 
 @rule(3, "5.3", nodes=5)
@@ -349,6 +471,43 @@ async def late_message_deletes_nothing(n1: Script) -> None:
     await n1.has_log([100, 100, 100], because="the late messages conflict with no entry")
 
 
+@rule(3, "5.3", nodes=5)
+async def follower_reports_only_what_matches(n1: Script) -> None:
+    """If a follower's reply has a match_index, that is the end of the leader's message.
+
+    It is not the end of the follower's log, which may go on with entries that the leader lacks.
+    """
+    with given():
+        first = n1.replied(await n1.append_entries("n2", term=100, entries=[100, 100]))
+        if not first.body["success"] or first.body.get("match_index") is None:
+            return
+        second = n1.replied(await n1.append_entries("n2", 100, prev=[100, 100], entries=[100]))
+        third = n1.replied(await n1.append_entries("n3", term=200, prev=[100]))
+    origin = first.body["match_index"] - 2
+    if second.body["success"] and second.body.get("match_index") != origin + 3:
+        raise n1.violation(f"Expected match_index={origin + 3}: one more entry matches.", second)
+    if third.body["success"] and (third.body.get("match_index") or origin) > origin + 1:
+        text = f"Expected match_index={origin + 1}: n3 may have only the first entry."
+        raise n1.violation(text, third)
+    if origin != (start := n1.dialect.log_start.at) and not n1.adapter.path:
+        raise refusal(
+            f"The peers would send match_index={start + 2}, the index of the message's last entry. "
+            "If n1 means something else by it, have an adapter's to_node change theirs.",
+            first,
+        )
+
+
+@rule(3, "5.3")
+async def follower_appends_no_request(n1: Script) -> None:
+    """Only a leader puts a client's request into its log. Any other node forwards or rejects it."""
+    n1.write()
+    with given():
+        await n1.accepts("n2", term=100)
+        await n1.accepts("n2", term=100, entries=[100])
+    n1.write()
+    await n1.has_log([100], because="n1 has never been the leader, and n2 has sent it one entry")
+
+
 @rule(3, "5.2")
 async def new_role_keeps_the_vote(n1: Script) -> None:
     """Only a new term clears voted_for. Becoming a follower does not."""
@@ -359,6 +518,15 @@ async def new_role_keeps_the_vote(n1: Script) -> None:
 
 
 @rule(3, "5.2")
+async def follower_keeps_its_vote(n1: Script) -> None:
+    """Only a new term clears voted_for. Hearing from the leader of the same term does not."""
+    with given():
+        await n1.votes_for("n2", term=100)
+        await n1.accepts("n2", term=100)
+    await n1.refuses("n3", term=100, because="n1 has voted for n2 in term 100")
+
+
+@rule(3, "5.2")
 async def leader_keeps_its_vote(n1: Script) -> None:
     """A leader has voted for itself in its term, so it refuses a rival's late request."""
     await n1.elect(voters=["n2"])
@@ -366,9 +534,27 @@ async def leader_keeps_its_vote(n1: Script) -> None:
 
 
 @rule(3, "5.2")
+async def stepping_down_keeps_the_vote(n1: Script) -> None:
+    """A leader that steps down for lack of replies stays in its term, and so keeps its vote."""
+    await n1.elect(voters=["n2"], followers=[])
+    term, because = n1.term, f"n1 voted for itself in term {n1.term}"
+    await n1.repeat_until_campaign(
+        lambda: n1.withholds_vote("n3", term, because=because), n1.patience
+    )
+
+
+@rule(3, "5.2")
 async def heartbeat_resets_the_timer(n1: Script) -> None:
     """A follower starts no election while it hears from its leader."""
     await n1.does_not_campaign_during(lambda: n1.append_entries("n2", term=100))
+
+
+@rule(3, "5.2")
+async def winner_ends_the_campaign(n1: Script) -> None:
+    """A candidate that hears from the leader of its own term starts no further election."""
+    with given():
+        await n1.campaigns()
+    await n1.does_not_campaign_during(lambda: n1.append_entries("n2", term=n1.term))
 
 
 @rule(3, "5.2")
@@ -427,7 +613,8 @@ async def hopeless_candidate_does_not_reset_the_timer(n1: Script) -> None:
     """
     with given():
         await n1.accepts("n2", term=100, entries=[100])
-    await n1.campaigns_despite(lambda: n1.request_vote("n3", term=n1.term + 100))
+    because = "n3's log is empty, and n1's is not"
+    await n1.campaigns_despite(lambda: n1.withholds_vote("n3", n1.term + 100, because=because))
 
 
 # Leading
@@ -440,6 +627,7 @@ async def leader_sends_heartbeats(n1: Script) -> None:
     It starts no election itself while the followers reply.
     """
     await n1.elect()
+    n1.relies_on_timing = True  # late replies may make a leader give up
     end = now() + n1.patience
     while now() < end and not n1.unexpected_campaign():
         await n1.sends_heartbeats()
@@ -457,6 +645,16 @@ async def heartbeats_while_one_is_behind(n1: Script) -> None:
         await n1.replicates(n1.write(), "n2")
     for _ in range(3):
         await n1.sends_to("n2")
+
+
+@rule(3, "5.3")
+async def leader_backs_up(n1: Script) -> None:
+    """After a rejection, a leader sends earlier entries, until the follower's log matches."""
+    with given():
+        await n1.accepts("n2", term=200, entries=[100, 200, 200])
+    n1.logs["n3"] = [100, 100, 100, 100]
+    await n1.elect()
+    await n1.replicates(n1.write(), "n2", "n3")
 
 
 @rule(3, "5.3")
@@ -480,13 +678,30 @@ async def leader_names_the_previous_entry(n1: Script) -> None:
 
 
 @rule(3, "5.3")
-async def leader_backs_up(n1: Script) -> None:
-    """After a rejection, a leader sends earlier entries, until the follower's log matches."""
+async def leader_sends_entries_as_they_are(n1: Script) -> None:
+    """A leader sends each entry with the index and the term that it has in the leader's log."""
     with given():
-        await n1.accepts("n2", term=200, entries=[100, 200, 200])
-    n1.logs["n3"] = [100, 100, 100, 100]
+        await n1.accepts("n2", term=200, entries=[100, 200])
     await n1.elect()
-    await n1.replicates(n1.write(), "n2", "n3")
+    with given():
+        await n1.replicates(n1.write(), "n3")
+    for append in n1.appends:
+        terms = [*map(n1.dialect.term_of, append.body["entries"])]
+        expected = [100, 200, *[n1.term] * append.last_index][append.prev_index : append.last_index]
+        if any(term not in (other, None) for term, other in zip(terms, expected, strict=True)):
+            raise n1.violation(f"Expected entries with the terms {expected}.", append)
+
+
+@rule(3, "5.3")
+async def next_index_advances(n1: Script) -> None:
+    """After a success, next_index moves past the entries that the follower has accepted."""
+    await n1.elect()
+    first = await n1.replicates(n1.write(), "n2")
+    # Sending the whole log each time works too, unless the size of a message is limited.
+    while len(n1.requests) < MAX_CLIENTS - 20:
+        await n1.replicates(n1.write(), "n2")
+        if any(append.dest == "n2" and append.prev_index >= first for append in n1.appends):
+            return
 
 
 @rule(3, "5.3", tutorial_bug=True)
@@ -539,9 +754,17 @@ async def later_term_in_a_reply_deposes(n1: Script) -> None:
     await n1.elect(followers=["n3"])
     with given():
         append = await n1.sends_to("n2")
-    n1.reply(append, term=100, success=False)
-    n1.term = 100
+    n1.depose(append, term=100)
     await n1.has_stepped_down("n2's reply has told n1 of term 100, which n1 has not won")
+
+
+@rule(3, "5.2")
+async def deposed_leader_campaigns(n1: Script) -> None:
+    """A leader that has stepped down has an election timer again."""
+    await n1.elect(followers=["n3"])
+    with given():
+        n1.depose(await n1.sends_to("n2"), term=100)
+    await n1.campaigns()
 
 
 async def lead_and_lose(n1: Script, acknowledged_by: list[str]) -> None:
@@ -599,7 +822,7 @@ async def entries_apply_once_and_in_order(n1: Script) -> None:
     """A node applies each committed entry once, in the order of the log."""
     await n1.elect()
     write = n1.write(reaching=[])
-    await n1.pause(0.02)  # without replies, a leader may soon step down
+    await n1.assume_handled(0.02)  # without replies, a leader may soon step down
     cas = n1.cas(after=write)
     await n1.pause(0.06)
     n1.answers = lambda append: True
@@ -710,6 +933,16 @@ async def follower_applies_only_committed_entries(n1: Script) -> None:
     await n1.reads(value, because="the entry of term 100 was replaced, and never committed")
 
 
+async def does_not_commit_the_old_entry(n1: Script) -> None:
+    await n1.pause()
+    n1.write()  # makes n1 send its commit index soon
+    await n1.never(
+        lambda: (append for append in n1.appends if append.commit_index >= 1),
+        "leader_commit that covers the entry of term 100",
+        f"no follower has an entry of term {n1.term}",
+    )
+
+
 @rule(4, "5.4.2", nodes=5)
 async def old_entry_is_not_committed_by_counting(n1: Script) -> None:
     """A majority commits an entry only if it is from the leader's own term.
@@ -723,13 +956,25 @@ async def old_entry_is_not_committed_by_counting(n1: Script) -> None:
     n1.answers = lambda append: append.dest in ("n2", "n3") and append.last_index <= 1
     n1.release("n2", "n3")
     await n1.wait(lambda: n1.logs["n3"], NEVER)
-    await n1.pause()
-    n1.write()  # makes n1 send its commit index soon
-    await n1.never(
-        lambda: (append for append in n1.appends if append.commit_index >= 1),
-        "leader_commit that covers the entry of term 100",
-        f"no follower has an entry of term {n1.term}",
-    )
+    await does_not_commit_the_old_entry(n1)
+
+
+@rule(4, "5.4.2", nodes=5)
+async def new_entry_does_not_commit_an_old_one(n1: Script) -> None:
+    """The entry that a majority has must be from the leader's term. A newer one is not enough.
+
+    Check the term of the entry that is about to be committed, and not that of the last entry.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    await n1.elect(followers=[])
+    n1.answers = lambda append: append.dest == "n3" and not n1.matches(append)
+    n1.release("n3")
+    await n1.wait(lambda: any(a.dest == "n3" and n1.matches(a) for a in n1.unanswered), NEVER)
+    await n1.passes_on(n1.write())
+    n1.answers = lambda append: append.dest in ("n2", "n3") and append.last_index <= 1
+    n1.release("n2", "n3")
+    await does_not_commit_the_old_entry(n1)
 
 
 @rule(4, "8")
@@ -741,6 +986,33 @@ async def new_leader_applies_old_entries(n1: Script) -> None:
     n1.answers = lambda append: append.dest == "n3"  # n3 lacks the entry
     n1.release("n3")
     await n1.reads(value, because="n2 may have committed that write, and replied to its client")
+
+
+@rule(4, "5.3")
+async def old_entries_do_not_block_new_ones(n1: Script) -> None:
+    """An acknowledgement covers all entries up to the last one sent, also those of other leaders.
+
+    Keep one match_index for each follower, and not a count of acknowledgements for each entry.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100, 100])
+    n1.logs["n3"] = [100, 100]
+    await n1.elect()
+    await n1.serves_a_write(because="all nodes have all entries")
+
+
+@rule(4, "5.3", nodes=5)
+async def rejected_message_commits_nothing(n1: Script) -> None:
+    """A follower uses leader_commit only if it accepts the message, even in a heartbeat."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+        for entries in [], [200]:
+            because = "n1's entry has term 100"
+            await n1.rejects("n3", 200, prev=[200], entries=entries, commit=1, because=because)
+        await n1.pause()
+        (value,) = await n1.accepts("n3", term=200, entries=[200], commit=1)
+    await n1.elect()
+    await n1.reads(value, because=f"n3 committed the write of {value}, and not the one it replaced")
 
 
 @rule(4, "5.3", nodes=5)
@@ -780,6 +1052,22 @@ async def pending_write_does_not_fail(n1: Script) -> None:
     await n1.does_not_fail(write, "n2 has the entry, and is the new leader")
 
 
+@rule(4, "8", nodes=5)
+async def follower_drops_no_request(n1: Script) -> None:
+    """A follower forwards a client's request to its leader, or rejects it."""
+    with given():
+        await n1.votes_for("n3", term=100)
+        await n1.accepts("n2", term=100)
+    write, end = n1.write(), now() + n1.patience
+    while now() < end:
+        await n1.pause()
+        await n1.append_entries("n2", term=100)
+        bodies = (sent.body for sent in n1.sent if sent.dest in ("n2", write.client))
+        if any(str(body.get("type")) not in FIELDS or values_in(body) for body in bodies):
+            return
+    raise Stopped("failed", f"Expected a reply to {write.client}, or a message to the leader, n2.")
+
+
 @rule(4, "8")
 async def forwarded_write_does_not_fail(n1: Script) -> None:
     """A follower that has forwarded a write does not report that it has failed."""
@@ -787,6 +1075,25 @@ async def forwarded_write_does_not_fail(n1: Script) -> None:
         await n1.accepts("n2", term=100)
     if await n1.passes_on(write := n1.write()):
         await n1.does_not_fail(write, "n2 may have received the write, even if it does not reply")
+
+
+@rule(4, "8")
+async def follower_relays_the_reply(n1: Script) -> None:
+    """A follower that forwards a request as its own passes the leader's reply on to the client."""
+    with given():
+        await n1.accepts("n2", term=100)
+    forwarded = await n1.passes_on(n1.write())
+    is_own_write = forwarded and (forwarded.src, forwarded.own_body.get("type")) == (NODE, "write")
+    if not (forwarded and is_own_write and forwarded.own_body.get("msg_id") is not None):
+        return
+    await n1.elect()  # to see whether, as the leader, it would reply to the follower
+    if not await n1.serves_forwarded(forwarded):
+        return
+    with given():
+        await n1.accepts("n2", term=200, prev=n1.logs["n2"])
+    if forwarded := await n1.passes_on(write := n1.write()):
+        n1.send("n2", {"type": "write_ok", "in_reply_to": forwarded.own_body.get("msg_id")})
+        await n1.succeeds(write, because="n2 has replied to the write that n1 forwarded")
 
 
 @rule(4, "8")
@@ -809,6 +1116,15 @@ async def isolated_leader_serves_no_read(n1: Script) -> None:
     n1.answers = lambda append: False
     await n1.pause()
     await n1.does_not_succeed(n1.read(), "the others may have elected a leader that n1 cannot hear")
+
+
+@rule(4, "5.3", nodes=1, tutorial_bug=True)
+async def cluster_of_one_serves(n1: Script) -> None:
+    """A node that is alone is a majority, so it elects itself and commits without any reply.
+
+    Count the votes after the node's own, and try to commit after appending an entry.
+    """
+    await n1.serves_a_write(because="n1 is the whole cluster")
 
 
 # Chapter 5: surviving a crash. A node saves its state in $MAELSTROM_DATA_DIR before it replies.

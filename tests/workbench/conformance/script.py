@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from workbench.clock import now
+from workbench.conformance.adapter import FIELDS, Adapter
 from workbench.conformance.dialect import (
     FIRST_VALUE,
     MAX_TIMEOUT,
@@ -20,9 +21,10 @@ from workbench.conformance.dialect import (
     Dialect,
     Position,
     Sample,
+    as_from_n2,
     values_in,
 )
-from workbench.conformance.peers import NODE, Append, Peers, Request, Sent, Stopped
+from workbench.conformance.peers import NODE, Append, Peers, Request, Sent, Stopped, refusal
 from workbench.model.protocol import ERRORS, NOT_SUPPORTED, Body
 from workbench.model.record import Record
 
@@ -43,11 +45,14 @@ Found = TypeVar("Found")
 
 @contextmanager
 def given() -> Iterator[None]:
-    """Marks steps that only prepare a test. If one fails, the test cannot decide its own rule."""
+    """Marks steps that only prepare a test. If one fails, the test cannot decide its own rule.
+
+    A proof of a bug is a failure all the same: the test of its own rule may not have seen it.
+    """
     try:
         yield
     except Stopped as stop:
-        if stop.problem == "failed":
+        if stop.problem == "failed" and not stop.is_proof:
             stop.problem = "undecided"
         raise
 
@@ -55,8 +60,9 @@ def given() -> Iterator[None]:
 class Script(Peers):
     """The node n1, as a test sees it."""
 
-    def __init__(self, record: Record, dialect: Dialect) -> None:
-        super().__init__(record, dialect)
+    def __init__(self, record: Record, dialect: Dialect, adapter: Adapter) -> None:
+        super().__init__(record, dialect, adapter)
+        self.relies_on_timing = False  # from then on, no message proves a bug
         self.term = 0  # the latest that the script has sent, or has waited for
         self._may_ignore_votes = False  # as a node may while it has a leader (section 6)
         self._entry_numbers: dict[Position, int] = {}  # which sample each entry is made from
@@ -82,10 +88,20 @@ class Script(Peers):
         """Fails if find() yields a message before the node's next campaign, or within NEVER."""
         await self.wait(lambda: any(find()) or self.unexpected_campaign(), NEVER)
         for culprit in find():
-            raise Stopped("failed", f"Expected no {what}: {because}.", culprit)
+            raise self.violation(f"Expected no {what}: {because}.", culprit)
+
+    def violation(self, text: str, culprit: Sent) -> Stopped:
+        """Returns the failure for a message that contradicts what the node has seen."""
+        return Stopped("failed", text, culprit, is_proof=not self.relies_on_timing)
 
     async def pause(self, seconds: float = PAUSE) -> None:
+        """Makes an order of events likely. The test must be fair to the node in any other order."""
         await asyncio.sleep(seconds)
+
+    async def assume_handled(self, seconds: float = 0) -> None:
+        """Gives the node time for a message that gets no reply. The test relies on that."""
+        self.relies_on_timing = True
+        await self.pause(seconds or min(SLACK, max(PAUSE, (self.dialect.timeout or 0) / 4)))
 
     def unexpected_campaign(self) -> Sent | None:
         """Returns the latest request_vote, if it has a term that the script does not know of."""
@@ -93,6 +109,17 @@ class Script(Peers):
 
     def _vote_requests(self) -> list[Sent]:
         return [sent for sent in self.sent if sent.body.get("type") == "request_vote"]
+
+    def unproven_kind(self) -> str | None:
+        """Returns the kind of the peers' last message, if that may have needed an adapter.
+
+        It has not, if the node has an adapter, has replied to such a message, or has had clients.
+        """
+        if self.adapter.path or self.requests or not self.received:
+            return None
+        kind, body = self.received[-1]
+        has_replied = any(sent.body.get("type") == f"{body['type']}_res" for sent in self.sent)
+        return None if has_replied else kind
 
     async def restart(self) -> None:
         await self.cluster.kill(NODE)
@@ -106,9 +133,18 @@ class Script(Peers):
         self._check(reply, because, vote_granted=True)
 
     async def refuses(self, candidate: str, term: int, log: Log = (), *, because: str) -> None:
+        reply = await self.withholds_vote(candidate, term, log, because=because)
+        if not self._may_ignore_votes:
+            self._check(reply)
+
+    async def withholds_vote(
+        self, candidate: str, term: int, log: Log = (), *, because: str
+    ) -> Sent | None:
+        """The node refuses or ignores a candidate. It may have moved to any later term."""
         reply = await self.request_vote(candidate, term, log)
-        if not self._may_ignore_votes or (reply and reply.body["vote_granted"]):
-            self._check(reply, because, vote_granted=False)
+        if reply and reply.body["vote_granted"]:
+            raise self.violation(f"Expected vote_granted=false: {because}.", reply)
+        return reply
 
     async def request_vote(self, candidate: str, term: int, log: Log = ()) -> Sent | None:
         """Asks for the node's vote. Returns the reply, or None if it ignores the request."""
@@ -135,16 +171,28 @@ class Script(Peers):
         return [FIRST_VALUE + number for number in self._numbers(prev, entries)]
 
     async def rejects(
-        self, leader: str, term: int, prev: Log = (), entries: Log = (), *, because: str
+        self,
+        leader: str,
+        term: int,
+        prev: Log = (),
+        entries: Log = (),
+        commit: int = 0,
+        *,
+        because: str,
     ) -> None:
-        self._check(await self.append_entries(leader, term, prev, entries), because, success=False)
+        reply = await self.append_entries(leader, term, prev, entries, commit)
+        if reply and reply.body["success"]:
+            raise self.violation(f"Expected success=false: {because}.", reply)
+        self._check(reply)
 
     async def append_entries(
         self, leader: str, term: int, prev: Log = (), entries: Log = (), commit: int = 0
     ) -> Sent | None:
         """Sends the node entries. Returns the reply, if there is one."""
         self.answers, self._may_ignore_votes = lambda append: False, True
-        empty, make_entry = self.dialect.empty_in_appends, self.dialect.make_entry
+        empty, make_entry = self.dialect.log_start, self.dialect.make_entry
+        if self.dialect.starts_with_own_term:
+            empty = empty._replace(term=term)
         indexes = range(len(prev) + 1, len(prev) + len(entries) + 1)
         body = {
             "type": "append_entries",
@@ -153,7 +201,7 @@ class Script(Peers):
             "prev_log_index": _end(prev, empty).at,
             "prev_log_term": _end(prev, empty).term,
             "entries": [*map(make_entry, self._numbers(prev, entries), entries, indexes)],
-            "leader_commit": _end((), empty).at + commit,
+            "leader_commit": empty.at + commit,
         }
         return await self._ask(leader, body, self.patience)
 
@@ -166,22 +214,28 @@ class Script(Peers):
     async def _ask(self, peer: str, body: Body, seconds: float) -> Sent | None:
         self.term, name = max(self.term, body["term"]), body["type"]
         msg_id = self.send(peer, body)
-        reply = await self.wait(lambda: next(self._replies(peer, msg_id), None), seconds)
+        reply = await self._reply_to(peer, msg_id, seconds)
         if not reply or reply.body.get("type") == f"{name}_res":
             return reply
         if reply.body.get("code") == NOT_SUPPORTED:
-            raise Stopped("unsupported", f"{NODE} has no handler for {name}.", reply)
+            raise refusal(f"{NODE} has no handler for {self.adapter.name(name)}.", reply)
         if reply.body.get("type") != "error":
-            raise Stopped("unsupported", f"{NODE}'s reply to {name} is not a {name}_res.", reply)
+            names = f'NAMES = {{"{name}_res": {json.dumps(reply.own_body.get("type"))}}}'
+            raise refusal(f"The tutorial's reply is a {name}_res. An adapter needs {names}", reply)
         raise Stopped("failed", f"Expected {name}_res, and not an error.", reply)
 
-    def _replies(self, dest: str, msg_id: int) -> Iterator[Sent]:
-        return (s for s in self.sent if (s.dest, s.body.get("in_reply_to")) == (dest, msg_id))
+    async def _reply_to(self, peer: str, msg_id: int, seconds: float) -> Sent | None:
+        return next(iter(await self.wait(lambda: self.replies[peer, msg_id], seconds)), None)
 
-    def _check(self, reply: Sent | None, because: str, **expected: bool) -> None:
-        """Checks the fields of a reply, which must also carry the latest term."""
+    def replied(self, reply: Sent | None) -> Sent:
+        """The node has replied to a peer, in whatever way."""
         if not reply:
             raise Stopped("failed", f"Expected a reply, but waited {self.patience:.0f} s in vain.")
+        return reply
+
+    def _check(self, reply: Sent | None, because: str = "", **expected: bool) -> None:
+        """Checks the fields of a reply, which must also carry the latest term."""
+        reply = self.replied(reply)
         if reply.term > self.term and self.unexpected_campaign():
             raise Stopped("disturbed", f"{NODE} started an election during the test.", reply)
         for field, value in expected.items():
@@ -198,11 +252,11 @@ class Script(Peers):
         """The node asks every peer for its vote in a new term."""
         start, dialect = now(), self.dialect
         what = f"a request_vote with a term above {self.term}"
-        request = await self.expect(self.unexpected_campaign, what, self._campaign_patience)
+        request = await self.expect(self.unexpected_campaign, what, self.campaign_patience)
         self.term, self._may_ignore_votes = request.term, False
         if not dialect.empty_in_votes:
             dialect.empty_in_votes, dialect.timeout = _last_entry(request), now() - start
-        if request.body["candidate_id"] != NODE:
+        if request.body.get("candidate_id") not in (NODE, None):
             raise Stopped("failed", f'Expected candidate_id="{NODE}".', request)
 
         def requests() -> Campaign:
@@ -212,7 +266,8 @@ class Script(Peers):
         return requests()
 
     @property
-    def _campaign_patience(self) -> float:
+    def campaign_patience(self) -> float:
+        """Seconds in which a node starts an election, even if its timeout is not known."""
         timeout = MAX_TIMEOUT * 0.7 if self.dialect.timeout is None else self.dialect.timeout
         return max(1.2 * MAX_TIMEOUT, 3 * timeout)
 
@@ -222,30 +277,31 @@ class Script(Peers):
             request = (await self.campaigns())["n2"]
         if _last_entry(request) != (last := _end(log, self.dialect.empty_in_votes)):
             text = f"Expected last_log_index={last.at} and last_log_term={last.term}: {because}."
-            raise Stopped("failed", text, request)
+            raise self.violation(text, request)
 
     async def campaigns_despite(self, step: Callable[[], Awaitable[object]]) -> None:
         """The node's election timer expires, although `step` is repeated all the while."""
-        if not await self._repeat_until_campaign(step, self._campaign_patience):
-            text = f"Expected a request_vote, but waited {self._campaign_patience:.0f} s in vain."
+        if not await self.repeat_until_campaign(step, self.campaign_patience):
+            text = f"Expected a request_vote, but waited {self.campaign_patience:.0f} s in vain."
             raise Stopped("failed", text)
 
     async def does_not_campaign_during(self, step: Callable[[], Awaitable[object]]) -> None:
         """The node's election timer does not expire while `step` is repeated."""
         start = now()
-        if not (request := await self._repeat_until_campaign(step, self.patience)):
+        if not (request := await self.repeat_until_campaign(step, self.patience)):
             return
         # The node had handled a step before it replied, and that step came after the reply before.
-        replies = [s.time for s in self.sent if "in_reply_to" in s.body and s.id < request.id]
+        replies = [s.time for s in self.sent if s.body.get("in_reply_to") and s.id < request.id]
         pause = request.time - (replies[-2] + PAUSE if len(replies) > 1 else start)
         if pause >= MIN_TIMEOUT:
             raise Stopped("disturbed", f"The machine was too busy to keep {NODE} waiting.", request)
         text = f"Expected no request_vote: {NODE}'s election timer should just have been reset."
         raise Stopped("failed", text, request)
 
-    async def _repeat_until_campaign(
+    async def repeat_until_campaign(
         self, step: Callable[[], Awaitable[object]], seconds: float
     ) -> Sent | None:
+        """Repeats a step for `seconds`, or until the node campaigns. Returns that request."""
         deadline = now() + seconds
         await step()
         term = self.term
@@ -315,8 +371,8 @@ class Script(Peers):
         def accepted() -> dict[str, int]:
             return {each.dest: at for each in self.accepted if (at := each.index_of(request))}
 
-        def progress() -> set[tuple[str, int]]:
-            return {(each.dest, each.prev_index) for each in self.appends if each.dest in peers}
+        def progress() -> int:
+            return sum(len(self.prev_indexes[peer]) for peer in peers)
 
         while missing := [peer for peer in peers if peer not in accepted()]:
             before = len(accepted()), progress()
@@ -332,10 +388,18 @@ class Script(Peers):
                     f"Expected a prev_log_index and prev_log_term that match: {peer}'s log {log}."
                 )
                 return Stopped("failed", text, append)
-        entries = [append.body["entries"] for append in self.appends]
-        if any(entries) and not self.dialect.samples and not values_in(entries):
-            text = f"{NODE} sent entries, but the tests cannot find {request.value} in them."
-            return Stopped("undecided", text)
+        if not self.dialect.samples:  # it is not known yet how the node sends a write
+            for sent in self.sent:
+                is_unknown = sent.dest == peer and sent.body.get("type") not in [*FIELDS]
+                if is_unknown and values_in(sent.body):
+                    return self.unknown_type(sent)
+            latest = max(self.appends, key=lambda append: append.last_index)
+            if latest.last_index > self.appends[0].last_index and not any(latest.values):
+                return refusal(
+                    f"The tests cannot find the written value, {request.value}, in these entries. "
+                    "Have an adapter's from_node decode them, and its to_node encode them again.",
+                    latest,
+                )
         what = f"an append_entries that gives {peer} the write of {request.value}"
         return Stopped("failed", f"Expected {what}, but waited {self.patience:.0f} s in vain.")
 
@@ -347,10 +411,15 @@ class Script(Peers):
             self.unanswered.remove(append)
             self.answer(append)
 
+    def depose(self, append: Append, term: int) -> None:
+        """Rejects an append_entries from a later term. No further one is answered."""
+        self.term, self.answers = term, lambda append: False
+        self.reply(append, term=term, success=False, match_index=self.dialect.log_start.at)
+
     async def has_stepped_down(self, because: str) -> None:
         """The node neither leads the latest term, nor appends a new write in an earlier one."""
         self.answers = lambda append: False
-        await self.pause()
+        await self.assume_handled()
         write = self.write()
         await self.never(
             lambda: (a for a in self.appends if a.term == self.term or a.index_of(write)),
@@ -368,9 +437,25 @@ class Script(Peers):
             entry = append.body["entries"][index - append.prev_index - 1]
             samples.append(Sample(entry, self.term, index))
         self.dialect.samples = samples
-        if self.dialect.term_of(entry) is None:
+        self._check_entries(append, entry)
+
+    def _check_entries(self, append: Append, entry: Any) -> None:
+        """Checks that the tests can make entries like this one, and know how they are numbered."""
+        dialect, first = self.dialect, self.appends[0]
+        if dialect.term_of(entry) is None:
             text = f"Expected each entry to hold its term, {self.term}, as a number."
+            rest = [value for name, value in append.body.items() if not name.endswith("term")]
+            if str(self.term) in json.dumps(rest):
+                raise refusal(f"{text} Have an adapter's two functions convert it.", append)
             raise Stopped("failed", text, append)
+        is_shifted = dialect.empty_in_votes and dialect.empty_in_votes.at > dialect.log_start.at
+        if is_shifted and any(dialect.term_of(it) != self.term for it in first.body["entries"]):
+            raise refusal(
+                "This has an entry that no leader has appended, so the tests think that the log "
+                f"starts after {dialect.log_start.at}. If it is a placeholder, have an adapter's "
+                "from_node move prev_log_index past it.",
+                first,
+            )
 
     # Clients. All use the same key.
 
@@ -397,7 +482,7 @@ class Script(Peers):
         return request
 
     def replies_to(self, request: Request) -> list[Sent]:
-        return [*self._replies(request.client, request.body["msg_id"])]
+        return self.replies[request.client, request.body["msg_id"]]
 
     async def succeeds(self, request: Request, because: str) -> None:
         name = f"{request.body['type']}_ok"
@@ -405,6 +490,20 @@ class Script(Peers):
         for reply in self.replies_to(request):
             if reply.body.get("type") != name:
                 raise Stopped("failed", f"Expected {name}: {because}.", reply)
+
+    async def serves_a_write(self, because: str) -> None:
+        """Some write succeeds. The node may reject or drop the first ones, until it is ready."""
+
+        def has_succeeded() -> bool:
+            replies = (reply for request in self.requests for reply in self.replies_to(request))
+            return any(reply.body.get("type") == "write_ok" for reply in replies)
+
+        for _ in range(12):
+            self.write()
+            if await self.wait(has_succeeded, self.campaign_patience / 12):
+                return
+        what = f"write_ok ({because}), but waited {self.campaign_patience:.0f} s in vain"
+        raise Stopped("failed", f"Expected {what}.")
 
     async def does_not_succeed(self, request: Request, because: str) -> None:
         name = f"{request.body['type']}_ok"
@@ -415,15 +514,21 @@ class Script(Peers):
         what = "definite error (error 0 is indefinite)"
         await self.never(lambda: filter(_is_definite, self.replies_to(request)), what, because)
 
-    async def passes_on(self, request: Request) -> bool:
-        """Returns whether the node sends a write to any peer, as a leader or as a follower."""
+    async def passes_on(self, request: Request) -> Sent | None:
+        """Returns the message in which the node sends a write to a peer, if it does that soon."""
 
-        def is_passed_on() -> bool:
-            return any(
-                s.dest in self.peers and request.value in values_in(s.body) for s in self.sent
-            )
+        def find() -> Sent | None:
+            to_peers = (sent for sent in self.sent if sent.dest in self.peers)
+            return next((sent for sent in to_peers if request.value in values_in(sent.body)), None)
 
-        return await self.wait(is_passed_on, NEVER)
+        return await self.wait(find, NEVER)
+
+    async def serves_forwarded(self, forwarded: Sent) -> bool:
+        """Returns whether the leader answers such a write from n2 with a plain write_ok to n2."""
+        msg_id = self.send("n2", as_from_n2(forwarded.own_body))
+        reply = await self._reply_to("n2", msg_id, NEVER)
+        plain = {"type": "write_ok", "in_reply_to": msg_id, "msg_id": None}
+        return reply is not None and reply.own_body | {"msg_id": None} == plain
 
     async def reads(self, value: int, because: str) -> None:
         """A read returns this value. A new leader may refuse it at first, if it is not ready."""
@@ -435,7 +540,10 @@ class Script(Peers):
                 break
             await self.pause(self.patience / 10)
         if (reply.body.get("type"), reply.body.get("value")) != ("read_ok", value):
-            raise Stopped("failed", f"Expected read_ok value={value}: {because}.", reply)
+            text = f"Expected read_ok value={value}: {because}."
+            raise (
+                self.violation(text, reply) if _is_served(reply) else Stopped("failed", text, reply)
+            )
 
 
 def _end(log: Log, empty: Position | None) -> Position:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from workbench.conformance.adapter import Adapter
 from workbench.conformance.dialect import Dialect, values_in
 from workbench.conformance.peers import NODE
 from workbench.model.history import MAX_EXCERPT_CHARS
@@ -16,14 +17,14 @@ from workbench.model.journal import Envelope, mask_numbers
 from workbench.model.record import Record
 from workbench.report.trace import Line, format_message, format_trace
 
-IMPLIED_FIELDS = "candidate_id", "leader_id"  # they repeat the sender
+SENDER_FIELDS = ("request_vote", "candidate_id"), ("append_entries", "leader_id")
 OPENING_LINES = 8  # a long transcript keeps these, and its end
 
 
-def transcript(record: Record, dialect: Dialect, culprit: int | None) -> str:
+def transcript(record: Record, dialect: Dialect, adapter: Adapter, culprit: int | None) -> str:
     """Returns the messages up to the culprit, which is a journal id. That one is marked."""
     lines: list[Line] = []
-    for line in _lines(record, dialect, math.inf if culprit is None else culprit):
+    for line in _lines(record, dialect, adapter, math.inf if culprit is None else culprit):
         if lines and (names := _merged_names(lines[-1], line)):
             lines[-1] = lines[-1]._replace(names=names)
         else:
@@ -36,19 +37,25 @@ def transcript(record: Record, dialect: Dialect, culprit: int | None) -> str:
     return "\n".join(format_trace(lines))
 
 
-def _lines(record: Record, dialect: Dialect, culprit: float) -> Iterator[Line]:
+def _lines(record: Record, dialect: Dialect, adapter: Adapter, culprit: float) -> Iterator[Line]:
     """Yields a line for each message. If an exchange only repeats an earlier one, it is counted."""
     messages = [message for message in record.messages if message.id <= culprit]
-    texts = {message.id: _text(message, dialect) for message in messages}
+    # A node may send the same message thousands of times, so each is formatted only once.
+    distinct = {(message.src, message.payload): message for message in messages}
+    formatted = {key: _text(message, dialect, adapter) for key, message in distinct.items()}
+    texts = {message.id: formatted[message.src, message.payload] for message in messages}
     firsts: dict[tuple[str, ...], list[int]] = {}  # by exchange, the ids of its first occurrence
+    request_vote, append_entries = adapter.name("request_vote"), adapter.name("append_entries")
+    # Otherwise, the journal does not show which requests have a reply.
+    can_pair = any(kind.startswith("append") and f == "in_reply_to" for kind, f in dialect.examples)
     repeats, hidden = Counter[int](), set[int]()
     for call in (call for call in record.calls.values() if call.request.id in texts):
         request = call.request
         ids = [request.id, *([call.reply.id] if call.reply and call.reply.id in texts else [])]
-        if request.type == "append_entries" and not call.reply and request.id != culprit:
+        if request.type == append_entries and not call.reply and can_pair and request.id != culprit:
             texts[request.id] += "  ✗ no reply"
         # A peer that campaigns again and again differs only in its term.
-        mask = mask_numbers if request.type == "request_vote" and request.src != NODE else str
+        mask = mask_numbers if request.type == request_vote and request.src != NODE else str
         exchange = request.src, request.dest, *(mask(texts[id]) for id in ids)
         if exchange in firsts and culprit not in ids:
             repeats.update(firsts[exchange])
@@ -68,19 +75,25 @@ def _lines(record: Record, dialect: Dialect, culprit: float) -> Iterator[Line]:
             yield Line(message.sent_at, message.id, names, text, weight, message.type)
 
 
-def _text(message: Envelope, dialect: Dialect) -> str:
-    body = message.content
-    for name in IMPLIED_FIELDS:
+def _text(message: Envelope, dialect: Dialect, adapter: Adapter) -> str:
+    """Formats a message with the node's own names, and without the fields that say nothing."""
+    body, entries = message.content, adapter.name("append_entries", "entries")
+    for name in (adapter.name(*field) for field in SENDER_FIELDS):
         if body.get(name) == message.src:
             del body[name]
-    if isinstance(body.get("entries"), list) and dialect.samples:
-        body["entries"] = [_entry(entry, dialect) for entry in body["entries"]]
+    match_index = adapter.name("append_entries_res", "match_index")
+    if dialect.samples and not any(field == match_index for _kind, field in dialect.examples):
+        body.pop(match_index, None)  # only the peers send it
+    if isinstance(body.get(entries), list) and dialect.samples:
+        body[entries] = [_entry(entry, dialect) for entry in body[entries]]
     return format_message(replace(message, body=json.dumps(body)), MAX_EXCERPT_CHARS)
 
 
-def _entry(entry: Any, dialect: Dialect) -> str:
+def _entry(entry: Any, dialect: Dialect) -> Any:
     """Abbreviates an entry to its term and the value that it writes: "term 100: 9001"."""
     values = values_in(entry)
+    if dialect.term_of(entry) is None:  # such as one that only the adapter can read
+        return entry
     return f"term {dialect.term_of(entry)}" + (f": {max(values)}" if values else "")
 
 

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import fcntl
 import json
+import math
 import os
 import signal
 import subprocess
@@ -36,7 +37,8 @@ _encode = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
 class LineReader:
     """Reads a pipe on the event loop, and calls `on_line(line)` for each complete line.
 
-    Calls `on_end()` and stops reading at EOF, or when a line exceeds MAX_LINE_BYTES.
+    Calls `on_end()` and stops reading at EOF, or when a line exceeds MAX_LINE_BYTES. Input is
+    discarded while `room()` has no space for the current line.
     """
 
     def __init__(
@@ -44,8 +46,9 @@ class LineReader:
         pipe: IO[bytes],
         on_line: Callable[[bytes], object],
         on_end: Callable[[], object] = lambda: None,
+        room: Callable[[], float] = lambda: math.inf,
     ) -> None:
-        self._pipe, self.on_line, self._on_end = pipe, on_line, on_end
+        self._pipe, self.on_line, self._on_end, self._room = pipe, on_line, on_end, room
         self.partial_line = bytearray()
         # Lines waiting for `on_line`. If `on_line` raises, the remaining lines stay here so that
         # `close` can handle them.
@@ -55,6 +58,8 @@ class LineReader:
     def _read(self) -> bytes:
         """Reads a single chunk, so that a chatty node cannot starve the others."""
         chunk = os.read(self._pipe.fileno(), READ_BYTES)
+        if chunk and len(self.partial_line) > self._room():
+            return chunk
         first, *others = chunk.split(b"\n")
         self.partial_line += first
         for line in others:
@@ -182,7 +187,7 @@ class Process:
         self._has_closed_stdout = False
         self._stdin = PipeWriter(process.stdin)
         self._stdout = LineReader(process.stdout, self._on_stdout, self._on_stdout_end)
-        self._stderr = LineReader(process.stderr, self._log_stderr)
+        self._stderr = LineReader(process.stderr, self._log_stderr, room=lambda: self.log.room)
         self.log.started()
 
     def receive(self, message: Message) -> bool:

@@ -13,6 +13,7 @@ the node.
 
 from __future__ import annotations
 
+import math
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -22,6 +23,7 @@ from workbench.clock import now
 from workbench.model.protocol import Aborted
 
 MARK_PREFIX = "--- "
+WRITE_COST = 200  # bytes that each write counts toward a log's `room`, for the time that it takes
 TIMED_LINE = re.compile(r" *(\d+\.\d+)  (.*)")
 
 
@@ -34,6 +36,7 @@ class NodeLog:
         self._node_id = node_id
         self._decimals = decimals
         self._starts = 0
+        self.room = math.inf  # in bytes; once it is used up, further lines are discarded
 
     def started(self) -> None:
         """Logs that the node has started or restarted."""
@@ -45,8 +48,13 @@ class NodeLog:
 
     def write(self, lines: Iterable[bytes]) -> None:
         """Appends lines, which must not include their newline. Raises Aborted on a write error."""
+        if self.room < 0:
+            return
         time = f"{now():{self._decimals + 4}.{self._decimals}f}  ".encode()
         data = memoryview(b"".join(time + line + b"\n" for line in lines))
+        self.room -= WRITE_COST + len(data)
+        if self.room < 0:
+            data = memoryview(time + f"{MARK_PREFIX}{self._node_id}: the log is full\n".encode())
         try:
             while data and not self._file.closed:  # an unbuffered write may be partial
                 data = data[self._file.write(data) :]
