@@ -166,6 +166,44 @@ BUGS: dict[str, Edits] = {
     "follower-drops-no-request": {
         "self.node.rpc(self.leader,": "self.node.rpc(self.voted_for or self.leader,"
     },
+    "majority-wins-despite-a-refusal": before(
+        'if self.role == "candidate" and reply',
+        'if not reply["vote_granted"]: self.role = "follower"',
+    ),
+    "new-role-keeps-the-log": before(DEPOSED, "del self.log[self.commit_index + 1 :]", depth=3),
+    "refused-candidate-deposes": before(
+        OBSERVE_CANDIDATE,
+        'if self.role == "leader" and request["last_log_index"] < self.last_index:',
+        '    self.term = max(self.term, request["term"])',
+    ),
+    "late-refusal-wins-no-term": before(
+        OBSERVE_REPLY + OLD_VOTE, 'if self.role == "leader": self.term = reply["term"]'
+    ),
+    "stale-message-does-not-depose": before(STALE_LEADER, 'self.role = "follower"'),
+    "late-reply-keeps-the-term": before(OLD_REPLY, 'self.term = reply["term"]'),
+    "failed-cas-changes-nothing": {"if self.map[key] != expected:": "if False:"},
+    "reply-belongs-to-the-entry": {
+        **before("self.node = node", "self.ids = {}"),
+        **before(
+            "self.log.append(entry)\n        self.adv",
+            'self.ids.setdefault(len(self.log), entry["request_id"])',
+        ),
+        "self.respond(request_id, self.sessions[request_id])": (
+            "self.respond(self.ids.get(self.last_applied), self.sessions[request_id])\n"
+            "            self.respond(request_id, self.sessions[request_id])"
+        ),
+    },
+    "vote-in-a-known-term-survives": {
+        UNCHANGED: "state[::2] == self.saved_state[::2]",
+    },
+    "early-retry-is-applied-once": {
+        "if request_id not in self.sessions:": "if True:",
+        **before(
+            'if self.role == "leader":\n            self.waiting',
+            "if reply := self.sessions.get(request_id): return self.node.reply(msg, reply)",
+        ),
+    },
+    "new-request-is-no-retry": {"f\"{msg['src']}:{op['msg_id']}\"": 'msg["src"]'},
     "follower-relays-the-reply": {RELAY: "lambda res: None"},
     "cluster-of-one-serves": {COMMIT_ALONE: "pass  #"},
     "wrong-previous-term-is-rejected": {'!= request["prev_log_term"]': "< 0"},
@@ -183,8 +221,14 @@ BUGS: dict[str, Edits] = {
     "rejected-entries-reset-the-timer": NO_RESET
     | before("committed = min(", "self.reset_election_timer()"),
     "stale-leader-does-not-reset-the-timer": before(STALE_LEADER, "self.reset_election_timer()"),
-    "shorter-log-is-refused": {RESTRICTION: 'last_term >= self.log[-1]["term"]'},
-    "earlier-last-term-is-refused": {RESTRICTION: "last_index >= self.last_index"},
+    "shorter-log-is-refused": {  # only a candidate with a later term is checked
+        "and self.is_up_to_date(": "and (not is_later or self.is_up_to_date(",
+        'request["last_log_index"])': 'request["last_log_index"]))',
+        **before(OBSERVE_CANDIDATE, 'is_later = request["term"] > self.term'),
+    },
+    "earlier-last-term-is-refused": {
+        RESTRICTION: '(str(last_term), last_index) >= (str(self.log[-1]["term"]), self.last_index)'
+    },
     "later-last-term-gets-the-vote": {
         RESTRICTION: 'last_term >= self.log[-1]["term"] and last_index >= self.last_index'
     },
@@ -279,7 +323,7 @@ BUGS: dict[str, Edits] = {
         f'if op["type"] == "read" and self.log[self.last_applied]["term"] == self.term '
         f'and self.role == "leader" and self.last_applied == self.last_index: {LOCAL_READ}',
     ),
-    "term-survives": {STATE: "[0, self.voted_for, self.log.copy()]"},
+    "term-survives": {"node.on_drained(self.save)": "node.every(0.02, self.save)"},
     "vote-survives": {STATE: "[self.term, None, self.log.copy()]"},
     "own-vote-survives": {UNCHANGED: f'{UNCHANGED} or self.role == "candidate"'},
     "entries-survive": {STATE: "[self.term, self.voted_for, self.log]"},
@@ -353,6 +397,7 @@ CORRECT: dict[str, Edits] = {
             'self.waiting[request_id] = op.get("origin", msg)\n            self.propose'
         ),
     },
+    "a key with its own id in each entry": {'"op": op,': '"op": op, "acks": {"n1": self.term},'},
     "long timeouts": {
         "ELECTION_TIMEOUT = 2.0": "ELECTION_TIMEOUT = 10.0",
         "HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 3.0",

@@ -10,6 +10,7 @@ import pytest
 from support import ROOT
 from support.raft_variants import ACCEPT, BACK_UP, BUGS, SUCCESS, VOTE_REPLY, Edits, before, variant
 from support.terminal import maelstrom
+from workbench.clock import interruptible
 from workbench.conformance.adapter import Adapter
 
 GUIDE = (ROOT / "tests" / "learn" / "README.md").read_text()
@@ -58,7 +59,7 @@ def test_a_field_that_only_rejections_need_is_no_failure(
     adapter: str | None, tmp_path: Path
 ) -> None:
     status, out = conformance(tmp_path, RETRY_FROM, adapter)
-    assert status == 255 and 'success=false in it lacked "retry_from"' in out
+    assert status == 255 and 'left out "retry_from"' in out and "with success=false" in out
     assert out.count('"type": "append_entries_res"') == 2  # the node's, and the peer's
 
 
@@ -68,6 +69,11 @@ def test_an_extra_field_hides_a_failure_until_it_is_listed_as_harmless(tmp_path:
     status, out = conformance(tmp_path, buggy, None)
     assert status == 255 and 'HARMLESS = ["sent_at"]' in out
     assert conformance(tmp_path, buggy, 'HARMLESS = ["sent_at"]')[0] == 1
+
+
+def test_a_failure_does_not_hide_that_later_tests_need_an_adapter(tmp_path: Path) -> None:
+    status, out = conformance(tmp_path, RETRY_FROM | BUGS["one-vote-in-a-term"], None)
+    assert status == 1 and "First failure: one-vote" in out and 'left out "retry_from"' in out
 
 
 def test_a_harmless_type_of_message_is_ignored(tmp_path: Path) -> None:
@@ -85,9 +91,10 @@ def test_a_harmless_type_of_message_is_ignored(tmp_path: Path) -> None:
         ("HARMLESS = 'sent_at'", ": HARMLESS must be a list"),
         ("def from_node(body):\n    return body['x']", ", line 2: KeyError: 'x', given {"),
         ("\ndef from_node(body):\n    pass", ", line 2: from_node returned None"),
-        ("def to_node(body):\n    return body", ": TypeError: to_node() takes 1"),
+        ("def to_node(body):\n    return body", ", line 1: TypeError: to_node() takes 1"),
+        ("def from_node(body):\n    while True: pass", ", line 2: it ran for over"),
         ("def to_node(*args):\n    exit()", ", line 2: SystemExit"),
-        ("def to_node(*args):\n    return {'a': b''}", ": TypeError: Object of type bytes"),
+        ("def to_node(*args):\n    return {'a': b''}", ", line 1: TypeError: Object of type bytes"),
     ],
 )
 def test_an_error_in_the_adapter_names_its_line(adapter: str, error: str, tmp_path: Path) -> None:
@@ -104,7 +111,8 @@ def test_a_missing_adapter_is_an_error(tmp_path: Path) -> None:
 
 def test_a_name_for_one_message_overrides_the_general_one(tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text('NAMES = {"term": "t", "request_vote_res.term": "epoch"}')
-    adapter = Adapter(tmp_path / "mine.py")
+    with interruptible():
+        adapter = Adapter(tmp_path / "mine.py")
     for type, name in ("request_vote", "t"), ("request_vote_res", "epoch"):
         assert adapter.to_node({"type": type, "term": 7}, None, "n2") == {"type": type, name: 7}
         assert adapter.from_node({"type": type, name: 7, "term": 0}) == {"type": type, "term": 7}

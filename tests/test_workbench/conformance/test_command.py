@@ -90,6 +90,17 @@ def test_a_missing_reply_shows_the_end_of_the_log(tmp_path: Path) -> None:
     assert status == 1 and "oops" in out
 
 
+def test_a_leader_that_has_backed_up_is_not_blamed_for_an_earlier_mismatch(tmp_path: Path) -> None:
+    """After a rejection, it sends only heartbeats."""
+    bug = {
+        ENTRIES: f"[] if peer in self.rejected else {ENTRIES}",
+        **before("self.node = node", "self.rejected = set()"),
+        RETRY: "if self.last_index > 3: self.rejected.add(peer); self.next_index[peer] -= 1",
+    }
+    status, out = conformance(tmp_path, bug, "--simulate --test leader-backs-up")
+    assert status == 1 and "Expected an append_entries that gives n3 the write" in out
+
+
 def test_a_next_index_that_wraps_around_fails(tmp_path: Path) -> None:
     wraps = {
         '"prev_log_index": next_index - 1': '"prev_log_index": (next_index - 1) % 2**64',

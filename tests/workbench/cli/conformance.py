@@ -42,7 +42,7 @@ The tests need a Raft without Pre-Vote, and these messages ([fields in brackets]
 {messages}
 If yours differ, describe how in a Python file, and pass it with --adapter FILE. Each part of it is
 optional. The functions see your own names. See "Adapters" in tests/learn/README.md.
-  NAMES = {{"request_vote": "RequestVote"}}          # the name above, and yours
+  NAMES = {{"request_vote": "Vote", "term": "Term"}} # for any message or field: its name, and yours
   HARMLESS = ["sent_at"]                           # fields that your node sends, but does not need
   def from_node(body): return body                 # changes what your node sends to a peer
   def to_node(body, request, sender): return body  # changes a peer's request, or its reply"""
@@ -149,8 +149,14 @@ def _report(
         console.print(NO_PROOF)
         return 0
     rule, *others = problems
+    if refused := next((each for each in others if outcomes[each].result == "unsupported"), None):
+        console.print("Some tests could not be run.\n", YELLOW)
+        console.print("\n\n".join(filter(None, _refusal(outcomes[refused], adapter))) + "\n")
+        others = [each for each in others if outcomes[each].result != "unsupported"]
     if others:
-        console.print("One bug can fail several tests, so fix the first failure first. The others:")
+        console.print(
+            "One bug can fail several tests, so fix the first failure, below. The others:"
+        )
         console.print("".join(f"  {_summary(each, outcomes[each])}\n" for each in others))
     is_failure = first.result != "undecided"
     title = "First failure" if is_failure else "This test could not reach its rule"

@@ -21,8 +21,11 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
+from workbench.clock import Overdue, watchdog
 from workbench.model.history import shorten
 from workbench.model.protocol import Body
+
+MAX_SECONDS = 5  # for one call of an adapter's code
 
 # The tutorial's messages, and the fields that a node must send in them
 FIELDS: dict[str, dict[str, type]] = {
@@ -60,7 +63,7 @@ class AdapterError(Exception):
 class Adapter:
     """The adapter in a file. Without a file, it changes nothing.
 
-    Loading it and translating with it can raise AdapterError.
+    Loading it and translating with it can raise AdapterError. Both need `clock.interruptible`.
     """
 
     def __init__(self, path: Path | None = None) -> None:
@@ -107,29 +110,32 @@ class Adapter:
         """Returns what one of the file's functions makes of a copy of a body."""
         if (function := self._parts.get(name)) is None:
             return dict(body)
-        result = self._call(function, *deepcopy([body, *args]))
+        line = getattr(getattr(function, "__code__", None), "co_firstlineno", None)
+        result = self._call(function, *deepcopy([body, *args]), line=line)
         if not isinstance(result, dict):
-            line = getattr(getattr(function, "__code__", None), "co_firstlineno", None)
             text = f"{name} returned {shorten(repr(result))} for {shorten(json.dumps(body))}"
             raise self._error(f"{text}. It must return a body, which is a dict", line)
-        return dict(json.loads(self._call(json.dumps, result)))
+        return dict(json.loads(self._call(json.dumps, result, line=line)))
 
-    def _call(self, function: Any, *args: object) -> Any:
+    def _call(self, function: Any, *args: object, line: int | None = None) -> Any:
+        """Runs the author's code. `line` is reported if an error has none of its own."""
+        watchdog.start(MAX_SECONDS)
         try:
             return function(*args)
-        except SyntaxError as error:
-            raise self._error(f"SyntaxError: {error.msg}", error.lineno) from None
-        except (Exception, SystemExit) as error:
+        except (Exception, SystemExit, Overdue) as error:
             frames = traceback.extract_tb(error.__traceback__)
-            lines = [frame.lineno for frame in frames if frame.filename == str(self.path)]
+            places = [*frames, error] if isinstance(error, SyntaxError) else frames
+            lines = [line, *(it.lineno for it in places if it.filename == str(self.path))]
+            text = f"{type(error).__name__}: {error}"
+            text = f"it ran for over {MAX_SECONDS} s" if isinstance(error, Overdue) else text
             given = f", given {shorten(repr(args[0]))}" if isinstance(args[0], dict) else ""
-            text = f"{type(error).__name__}: {error}{given}"
-            raise self._error(text, lines[-1] if lines else None) from None
+            raise self._error(text + given, lines[-1]) from None
+        finally:
+            watchdog.stop()
 
     def _error(self, text: str, line: int | None = None) -> AdapterError:
-        return AdapterError(
-            f"Error in the adapter {self.path}{f', line {line}' * bool(line)}: {text}"
-        )
+        place = f"{self.path}, line {line}" if line else self.path
+        return AdapterError(f"Error in the adapter {place}: {text}")
 
 
 def _are_strings(values: object) -> bool:

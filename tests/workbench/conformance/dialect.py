@@ -7,6 +7,7 @@ import re
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import reduce
 from operator import getitem
@@ -66,12 +67,12 @@ class Dialect:
     def make_entry(self, number: int, term: int, index: int) -> Any:
         """Returns the entry of the nth write (from 0), as if it had this term and index."""
         sample = self.samples[number]
-        entry = as_from_n2(sample.entry)
+        entry = deepcopy(sample.entry)
         for path in self._paths_of("term"):
             _at(entry, path[:-1])[path[-1]] = term
         for path in self._paths_of("at"):
             _at(entry, path[:-1])[path[-1]] += index - sample.at
-        return entry
+        return as_from_n2(entry)
 
     def term_of(self, entry: Any) -> int | None:
         """Returns the term of one of the node's entries, if it is known where to find it."""

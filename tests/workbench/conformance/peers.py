@@ -75,7 +75,7 @@ class Append(Sent):
 
 
 class Request(NamedTuple):
-    """A client's request. Each has a client of its own."""
+    """A client's request. As a rule, each has a client of its own."""
 
     client: str
     body: Body
@@ -240,7 +240,7 @@ class Peers:
         name = json.dumps(sent.body.get("type"))
         return refusal(
             f"The tutorial has no message of type {name}. If it has one for the same purpose, put "
-            f"that in an adapter's NAMES. If the peers can ignore it, put {name} in HARMLESS.",
+            f"that in an adapter's NAMES. If Raft works without it, put {name} in HARMLESS.",
             sent,
         )
 

@@ -215,8 +215,8 @@ async def campaigning_resets_the_timer(n1: Script) -> None:
 async def timeouts_are_random(n1: Script) -> None:
     """A node picks a new random timeout for each election, so that votes rarely split twice.
 
-    The paper suggests a range from one timeout to two. Waits that differ by less than an eighth
-    cannot be told from a fixed timeout and the jitter of the loop that checks it.
+    The paper suggests a range from one timeout to two. A range of less than a fifth may look like
+    a fixed timeout, plus the jitter of the loop that checks it.
     """
     waits: list[float] = []
     with given():
@@ -299,6 +299,12 @@ async def refusals_do_not_count(n1: Script) -> None:
     n1.vote(campaign["n2"], granted=False)
     n1.vote(campaign["n3"], granted=False)
     await n1.does_not_lead("both peers refused their votes")
+
+
+@rule(3, "5.2", nodes=5)
+async def majority_wins_despite_a_refusal(n1: Script) -> None:
+    """A refusal in the candidate's own term does not end its campaign."""
+    await n1.wins(voters=["n3", "n4"], refusers=["n2"])
 
 
 @rule(3, "5.2", nodes=5)
@@ -423,6 +429,8 @@ async def conflict_truncates(n1: Script) -> None:
         await n1.accepts("n2", term=100, entries=[100, 100, 100])
     await n1.accepts("n3", term=200, prev=[100], entries=[200], because="the first entry matches")
     await n1.has_log([100, 200], because="n3's entry replaces the second and the third")
+    await n1.accepts("n4", term=300, prev=[100], entries=[300], because="the first entry matches")
+    await n1.rejects("n3", term=400, prev=[100, 200], because="n4's entry has replaced the second")
 
 
 @rule(3, "5.3", nodes=5)
@@ -560,7 +568,7 @@ async def winner_ends_the_campaign(n1: Script) -> None:
 @rule(3, "5.2")
 async def rejected_entries_reset_the_timer(n1: Script) -> None:
     """Any message from the current leader resets the election timer, even one that is rejected."""
-    await n1.does_not_campaign_during(lambda: n1.append_entries("n2", term=100, prev=[50, 50]))
+    await n1.does_not_campaign_during(lambda: n1.append_entries("n2", 100, prev=[50], entries=[50]))
 
 
 @rule(3, "5.2")
@@ -585,7 +593,8 @@ async def give_log(n1: Script, log: list[int]) -> None:
 async def shorter_log_is_refused(n1: Script) -> None:
     """If two logs end in the same term, the longer one is more up to date."""
     await give_log(n1, [100, 100])
-    await n1.refuses("n3", term=200, log=[100], because="n3's log is shorter than n1's")
+    for _ in range(2):  # the second time, the term is not new
+        await n1.refuses("n3", term=200, log=[100], because="n3's log is shorter than n1's")
     await n1.votes_for("n4", term=200, log=[100, 100], because="n4's log equals n1's")
     await n1.votes_for("n2", term=300, log=[100, 100, 100], because="n2's log is longer than n1's")
 
@@ -593,8 +602,8 @@ async def shorter_log_is_refused(n1: Script) -> None:
 @rule(3, "5.4.1", nodes=5)
 async def earlier_last_term_is_refused(n1: Script) -> None:
     """A log that ends in an earlier term is less up to date, however long it is."""
-    await give_log(n1, [100, 200])
-    await n1.refuses("n3", term=300, log=[100, 100, 100], because="n1's log ends in term 200")
+    await give_log(n1, [90, 200])  # as text, 90 would be the greater
+    await n1.refuses("n3", term=300, log=[90, 90, 90], because="n1's log ends in term 200")
 
 
 @rule(3, "5.4.1", nodes=5)
@@ -647,14 +656,23 @@ async def heartbeats_while_one_is_behind(n1: Script) -> None:
         await n1.sends_to("n2")
 
 
-@rule(3, "5.3")
+@rule(3, "5.3", nodes=5)
+async def new_role_keeps_the_log(n1: Script) -> None:
+    """A node deletes no entry when it wins or loses the leadership, even an uncommitted one."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    await n1.elect(followers=[])
+    await n1.accepts("n2", term=200, prev=[100], because="n1 has acknowledged that entry")
+
+
+@rule(3, "5.3", nodes=5)
 async def leader_backs_up(n1: Script) -> None:
     """After a rejection, a leader sends earlier entries, until the follower's log matches."""
     with given():
         await n1.accepts("n2", term=200, entries=[100, 200, 200])
     n1.logs["n3"] = [100, 100, 100, 100]
     await n1.elect()
-    await n1.replicates(n1.write(), "n2", "n3")
+    await n1.replicates(n1.write(), "n2", "n3", "n4")  # n4's log is empty
 
 
 @rule(3, "5.3")
@@ -749,6 +767,52 @@ async def later_candidate_deposes(n1: Script) -> None:
 
 
 @rule(3, "5.1")
+async def refused_candidate_deposes(n1: Script) -> None:
+    """A leader that adopts a later term becomes a follower, even if it refuses the candidate."""
+    await n1.elect()
+    with given():
+        await n1.replicates(n1.write(reaching=["n2"]), "n2")
+    reply = await n1.request_vote("n3", term=100)
+    if reply and reply.term == 100:
+        await n1.has_stepped_down("n1 has moved to term 100, which it has not won")
+
+
+@rule(3, "5.1")
+async def late_refusal_wins_no_term(n1: Script) -> None:
+    """A leader that adopts a later term from a late reply to its request_vote stops leading."""
+    campaign = await n1.elect(voters=["n2"], followers=["n2"])
+    n1.vote(campaign["n3"], granted=False, term=100)
+    await n1.never(
+        lambda: (append for append in n1.appends if append.term == 100),
+        "append_entries of term 100",
+        "n1 has not won that term",
+    )
+
+
+@rule(3, "5.1")
+async def stale_message_does_not_depose(n1: Script) -> None:
+    """A request from an earlier term changes nothing, so a leader goes on leading."""
+    with given():
+        await n1.votes_for("n3", term=100)
+    await n1.elect(voters=["n2"])
+    n1.send("n3", n1.vote_request("n3", term=100))
+    n1.send("n3", n1.append_request("n3", term=100))
+    await n1.pause()
+    await n1.replicates(n1.write(), "n2")
+
+
+@rule(3, "5.1")
+async def late_reply_keeps_the_term(n1: Script) -> None:
+    """A node's term never decreases, whatever the term of a reply."""
+    await n1.elect(followers=[])
+    with given():
+        await n1.accepts("n2", term=100)
+    n1.answer(n1.appends[0])
+    await n1.pause()
+    await n1.rejects("n3", term=50, because="n1 is in term 100")
+
+
+@rule(3, "5.1")
 async def later_term_in_a_reply_deposes(n1: Script) -> None:
     """A leader that sees a later term in a reply becomes a follower."""
     await n1.elect(followers=["n3"])
@@ -828,9 +892,22 @@ async def entries_apply_once_and_in_order(n1: Script) -> None:
     n1.answers = lambda append: True
     n1.unanswered.reverse()  # so that one reply may commit both
     n1.release("n2")
+    await n1.succeeds(write, because="a majority has the entry")
+    await n1.succeeds(cas, because="the cas comes after the write")
     await n1.reads(cas.value, because="the cas comes after the write")
-    for request in write, cas:
-        await n1.succeeds(request, because="the cas comes after the write, and is applied once")
+    await n1.succeeds(cas, because="the cas is applied once")
+
+
+@rule(4, "5.3")
+async def failed_cas_changes_nothing(n1: Script) -> None:
+    """A cas whose value does not match gets a reply, changes nothing, and blocks no later entry."""
+    await n1.elect()
+    with given():
+        await n1.succeeds(first := n1.write(), because="all nodes have the entry")
+        await n1.succeeds(second := n1.write(), because="all nodes have the entry")
+    cas = n1.cas(after=first)
+    await n1.expect(lambda: n1.replies_to(cas), "a reply to the cas")
+    await n1.reads(second.value, because=f"the cas expected {first.value}")
 
 
 @rule(4, "5.3", nodes=5)
@@ -850,8 +927,9 @@ async def reply_covers_only_its_request(n1: Script) -> None:
     Set match_index from the request's prev_log_index and entries, not from the log's length.
     """
     await n1.elect(followers=[])
-    write = n1.write()
-    await n1.passes_on(write)
+    *_, write = (n1.write() for _ in range(30))  # more than may fit in one message
+    await n1.wait(lambda: any(append.index_of(n1.requests[0]) for append in n1.appends), NEVER)
+    await n1.pause()
     n1.answers = lambda append: not append.index_of(write)
     n1.release("n2", "n3")
     await n1.does_not_succeed(write, "no follower has acknowledged the entry")
@@ -984,7 +1062,6 @@ async def new_leader_applies_old_entries(n1: Script) -> None:
         (value,) = await n1.accepts("n2", term=100, entries=[100])
     await n1.elect(followers=[])
     n1.answers = lambda append: append.dest == "n3"  # n3 lacks the entry
-    n1.release("n3")
     await n1.reads(value, because="n2 may have committed that write, and replied to its client")
 
 
@@ -1040,6 +1117,21 @@ async def replaced_write_does_not_succeed(n1: Script) -> None:
     with given():
         await n1.accepts("n2", term=100, entries=[100, 100], commit=2)
     await n1.does_not_succeed(write, "n2's entries have replaced it")
+
+
+@rule(4, "8", nodes=5)
+async def reply_belongs_to_the_entry(n1: Script) -> None:
+    """A leader replies to the client of the entry that it applies, and not to that of its index.
+
+    Another leader may have replaced the entry that this node once put at that index.
+    """
+    await lead_and_lose(n1, acknowledged_by=[])
+    replaced = n1.requests[0]
+    await n1.elect()
+    with given():
+        await n1.succeeds(n1.write(), because="all nodes have the entry")
+    if not any(append.index_of(replaced) for append in n1.accepted if append.term == n1.term):
+        await n1.does_not_succeed(replaced, "n3's entry has replaced it")
 
 
 @rule(4, "8", nodes=5)
@@ -1104,18 +1196,21 @@ async def follower_serves_no_read(n1: Script) -> None:
     await n1.does_not_succeed(n1.read(), "n2 may have committed later writes")
 
 
-@rule(4, "8")
+@rule(4, "8", nodes=5)
 async def isolated_leader_serves_no_read(n1: Script) -> None:
-    """A leader answers a read only after a majority has replied to it again.
+    """A leader answers a read only after a majority has replied to messages sent since.
 
     Put reads in the log, like writes. A lease would rely on clocks, and fails this test.
     """
     await n1.elect()
     with given():
         await n1.succeeds(n1.write(), because="all nodes have the entry")
-    n1.answers = lambda append: False
+        n1.answers = lambda append: append.dest == "n2"
+        earlier = await n1.sends_to("n3")
+    read = n1.read()
     await n1.pause()
-    await n1.does_not_succeed(n1.read(), "the others may have elected a leader that n1 cannot hear")
+    n1.answer(earlier)
+    await n1.does_not_succeed(read, "n3, n4 and n5 may have elected another leader before the read")
 
 
 @rule(4, "5.3", nodes=1, tutorial_bug=True)
@@ -1148,6 +1243,17 @@ async def vote_survives(n1: Script) -> None:
     await n1.refuses("n3", term=100, because="n1 voted for n2 before it was killed")
 
 
+@rule(5, "5.2", nodes=5)
+async def vote_in_a_known_term_survives(n1: Script) -> None:
+    """A node saves its vote even if its term and its log have not changed."""
+    await give_log(n1, [100])
+    with given():
+        await n1.refuses("n3", term=200, because="n3's log is empty")
+        await n1.votes_for("n4", term=200, log=[100])
+    await n1.restart()
+    await n1.refuses("n5", term=200, log=[100], because="n1 voted for n4 before it was killed")
+
+
 @rule(5, "5.2")
 async def own_vote_survives(n1: Script) -> None:
     """A candidate saves its new term, and its vote for itself, before it requests votes."""
@@ -1164,7 +1270,10 @@ async def entries_survive(n1: Script) -> None:
         await n1.accepts("n2", term=100, entries=[100])
         await n1.accepts("n2", term=100, prev=[100], entries=[100])
     await n1.restart()
-    await n1.has_log([100, 100], because="n1 acknowledged two entries before it was killed")
+    await n1.restart()  # a node that has loaded its state must keep it, and save more
+    await n1.accepts("n2", term=100, prev=[100, 100], entries=[100], because="n1 had two entries")
+    await n1.restart()
+    await n1.has_log([100, 100, 100], because="n1 acknowledged three entries before it was killed")
 
 
 @rule(5, "5.3", nodes=5)
@@ -1176,6 +1285,11 @@ async def deletion_survives(n1: Script) -> None:
         await n1.accepts("n3", term=300, prev=[100], entries=[150])
     await n1.restart()
     await n1.has_log([100, 150], because="n3's entry replaced the second and the third")
+    with given():
+        await n1.accepts("n4", term=400)
+        await n1.accepts("n4", term=400, prev=[100], entries=[400])  # the length stays
+    await n1.restart()
+    await n1.accepts("n4", term=400, prev=[100, 400], because="n4's entry replaced the second")
 
 
 @rule(5, "5.3")
@@ -1210,3 +1324,35 @@ async def retry_is_applied_once(n1: Script) -> None:
     n1.send(first.client, first.body)
     await n1.wait(lambda: len(n1.replies_to(first)) > 1, NEVER)
     await n1.reads(second.value, because=f"the write of {first.value} was only a retry")
+
+
+@rule(5, "8")
+async def early_retry_is_applied_once(n1: Script) -> None:
+    """A request is applied once even if its retry arrives before it is committed.
+
+    Both copies may be in the log, so look for a copy when applying an entry.
+    """
+    await n1.elect()
+    first = n1.write(reaching=[])
+    await n1.assume_handled(0.02)
+    second = n1.write(reaching=[])
+    await n1.assume_handled(0.02)
+    n1.send(first.client, first.body)
+    await n1.pause(0.02)
+    n1.answers = lambda append: True
+    n1.release("n2", "n3")
+    with given():
+        await n1.succeeds(second, because="all nodes have the entry")
+    await n1.reads(second.value, because=f"the second write of {first.value} was only a retry")
+
+
+@rule(5, "8")
+async def new_request_is_no_retry(n1: Script) -> None:
+    """A request is a retry only if both its client and its msg_id are those of an earlier one."""
+    await n1.elect()
+    with given():
+        await n1.succeeds(first := n1.write(), because="all nodes have the entry")
+    msg_id = first.body["msg_id"]
+    for client, new_id in (first.client, msg_id + 300), (n1.clients[-1], msg_id):
+        await n1.succeeds(write := n1.write_as(client, new_id), because="it is a new request")
+        await n1.reads(write.value, because="that write was a new request")

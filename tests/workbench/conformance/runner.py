@@ -88,20 +88,20 @@ def run_tests(
     with run([rule for rule in rules if rule.is_prerequisite]) as results:
         for rule, outcome in results:
             outcome.dialect.examples |= dialect.examples
-            outcomes[rule] = _check_for_missing_fields(outcome, adapter)
+            outcomes[rule] = _check_for_missing_fields(rule, outcome, adapter)
             if outcome.result != "passed":
                 others = [other for other in others if other.chapter < rule.chapter]
                 break
             dialect = outcome.dialect  # the last one of a chapter learns all that its tests need
     with run(others) as results:
         for rule, outcome in results:
-            outcomes[rule] = _check_for_missing_fields(outcome, adapter)
+            outcomes[rule] = _check_for_missing_fields(rule, outcome, adapter)
             if outcomes[rule].result == "unsupported":  # the others would only say the same, slowly
                 break
     return {rule: outcomes[rule] for rule in rules if rule in outcomes}
 
 
-def _check_for_missing_fields(outcome: Outcome, adapter: Adapter) -> Outcome:
+def _check_for_missing_fields(rule: Rule, outcome: Outcome, adapter: Adapter) -> Outcome:
     """Does not blame a node if its peers left out a field that its own messages have."""
     if outcome.result == "passed" or (outcome.result == "unsupported" and outcome.is_proof):
         return outcome
@@ -113,12 +113,15 @@ def _check_for_missing_fields(outcome: Outcome, adapter: Adapter) -> Outcome:
         }
         if names := ", ".join(examples):
             lines = [
-                f"A test did not pass, and a peer's {kind} in it lacked {names}. {NODE} sends:",
+                f"{rule.name} did not pass, but its peers left out {names}. In its own {kind}, "
+                f"{NODE} sends:",
                 quote(next(iter(examples.values()))),
-                "The peer sent:",
+                "A peer sent:",
                 quote(body),
-                f"If {NODE} needs such a field, have an adapter's to_node add it. If it does not, "
-                f"say so in the adapter: HARMLESS = [{names}]",
+                f"If {NODE} reads such a field, have an adapter's to_node add it to that message:",
+                f"  body[{next(iter(examples))}] = ...",
+                "If it never reads it, say so in the adapter:",
+                f"  HARMLESS = [{names}]",
             ]
             return outcome._replace(result="unsupported", text="\n".join(lines), transcript="")
     return outcome
@@ -189,7 +192,8 @@ def run_attempt(attempt: Attempt, folder: Path) -> Outcome:
 
     scripts: list[Script] = []
 
-    async def main(adapter: Adapter) -> None:
+    async def main() -> None:
+        adapter = Adapter(adapter_path)  # afresh, since it may keep state
         scripts.append(script := Script(record, dialect, adapter))  # it needs the event loop
         try:
             await script.tasks.run(_play(rule, script, options.simulate))
@@ -197,9 +201,8 @@ def run_attempt(attempt: Attempt, folder: Path) -> Outcome:
             script.cluster.stop()
 
     try:
-        adapter = Adapter(adapter_path)  # afresh, since it may keep state
         with clock.interruptible(), Patches(*SIMULATION_PATCHES if options.simulate else ()):
-            clock.run(main(adapter), virtual=options.simulate)
+            clock.run(main(), virtual=options.simulate)
         return Outcome("passed", dialect)
     except AdapterError as error:
         return Outcome("unsupported", dialect, str(error), is_proof=True)
@@ -223,6 +226,7 @@ def _outcome_of(error: Stopped | RunFailure, rule: Rule, script: Script, record:
     if not (stop.culprit or finding or errors):
         texts += _last_lines(record.folder / LOG_FILE)
     has_error = finding or errors or (stop.culprit and stop.culprit.body.get("type") == "error")
+    is_about_logs = script.appends or any("append" in kind for kind, _ in script.received)
     if stop.problem != "unsupported":
         if has_error and rule.is_prerequisite and (kind := script.unproven_kind()):
             stop.problem, stop.is_proof = "unsupported", False
@@ -232,7 +236,7 @@ def _outcome_of(error: Stopped | RunFailure, rule: Rule, script: Script, record:
                 + quote(script.received[-1][1])
             )
         else:
-            texts += _notes(script.dialect)
+            texts += _notes(script.dialect) if is_about_logs else ()
 
     run_files.write_journal(record)
     files = {
@@ -285,14 +289,15 @@ def _last_lines(log: Path) -> list[str]:
 
 def _notes(dialect: Dialect) -> Iterator[str]:
     """Yields what is unusual about the node's messages, and so could be the cause of a failure."""
+    imitated = f"The tests allow for that, and {NODE}'s peers do the same."
     if dialect.starts_with_own_term:
+        yield f"At the start of its log, {NODE} sends its own term as prev_log_term. {imitated}"
+    if ("append_entries_res with success=false", "match_index") in dialect.examples:
         yield (
-            f"At the start of its log, {NODE} sends its own term as prev_log_term. Its peers do "
-            "the same."
+            "In a peer's rejection, match_index is the start of the log. If n1 needs another value "
+            "there, have an adapter's to_node set it."
         )
     votes, appends = dialect.empty_in_votes, dialect.empty_in_appends
     if votes and appends and votes.at != appends.at:
-        yield (
-            f"With an empty log, {NODE} sends last_log_index={votes.at}, but "
-            f"prev_log_index={appends.at}. Its peers do the same."
-        )
+        indexes = f"last_log_index={votes.at}, but prev_log_index={appends.at}"
+        yield f"With an empty log, {NODE} sends {indexes}. {imitated}"

@@ -27,6 +27,7 @@ from workbench.conformance.dialect import (
 from workbench.conformance.peers import NODE, Append, Peers, Request, Sent, Stopped, refusal
 from workbench.model.protocol import ERRORS, NOT_SUPPORTED, Body
 from workbench.model.record import Record
+from workbench.run.simulation import SimulatedNode
 
 # In seconds
 NEVER = 1.5  # how long to watch for what must not happen
@@ -108,7 +109,9 @@ class Script(Peers):
         return next((sent for sent in self._vote_requests()[::-1] if sent.term > self.term), None)
 
     def _vote_requests(self) -> list[Sent]:
-        return [sent for sent in self.sent if sent.body.get("type") == "request_vote"]
+        return [
+            s for s in self.sent if s.body.get("type") == "request_vote" and s.dest in self.peers
+        ]
 
     def unproven_kind(self) -> str | None:
         """Returns the kind of the peers' last message, if that may have needed an adapter.
@@ -122,7 +125,12 @@ class Script(Peers):
         return None if has_replied else kind
 
     async def restart(self) -> None:
-        await self.cluster.kill(NODE)
+        """Kills the node at once, so that it has no time to save what it has already sent."""
+        node = self.cluster.nodes[NODE]
+        if isinstance(node, SimulatedNode):
+            node.die()  # its `kill` would choose a moment at random
+        else:
+            await node.kill()
         await self.cluster.start_node(NODE)
         self._may_ignore_votes = False
 
@@ -148,10 +156,13 @@ class Script(Peers):
 
     async def request_vote(self, candidate: str, term: int, log: Log = ()) -> Sent | None:
         """Asks for the node's vote. Returns the reply, or None if it ignores the request."""
+        seconds = NEVER if self._may_ignore_votes else self.patience
+        return await self._ask(candidate, self.vote_request(candidate, term, log), seconds)
+
+    def vote_request(self, candidate: str, term: int, log: Log = ()) -> Body:
         last = _end(log, self.dialect.empty_in_votes)
         body = {"type": "request_vote", "term": term, "candidate_id": candidate}
-        body |= {"last_log_index": last.at, "last_log_term": last.term}
-        return await self._ask(candidate, body, NEVER if self._may_ignore_votes else self.patience)
+        return body | {"last_log_index": last.at, "last_log_term": last.term}
 
     # A peer as the leader
 
@@ -190,11 +201,17 @@ class Script(Peers):
     ) -> Sent | None:
         """Sends the node entries. Returns the reply, if there is one."""
         self.answers, self._may_ignore_votes = lambda append: False, True
+        body = self.append_request(leader, term, prev, entries, commit)
+        return await self._ask(leader, body, self.patience)
+
+    def append_request(
+        self, leader: str, term: int, prev: Log = (), entries: Log = (), commit: int = 0
+    ) -> Body:
         empty, make_entry = self.dialect.log_start, self.dialect.make_entry
         if self.dialect.starts_with_own_term:
             empty = empty._replace(term=term)
         indexes = range(len(prev) + 1, len(prev) + len(entries) + 1)
-        body = {
+        return {
             "type": "append_entries",
             "term": term,
             "leader_id": leader,
@@ -203,7 +220,6 @@ class Script(Peers):
             "entries": [*map(make_entry, self._numbers(prev, entries), entries, indexes)],
             "leader_commit": empty.at + commit,
         }
-        return await self._ask(leader, body, self.patience)
 
     def _numbers(self, prev: Log, entries: Log) -> list[int]:
         """Chooses a write for each entry: the same one for the same term and index."""
@@ -222,6 +238,8 @@ class Script(Peers):
         if reply.body.get("type") != "error":
             names = f'NAMES = {{"{name}_res": {json.dumps(reply.own_body.get("type"))}}}'
             raise refusal(f"The tutorial's reply is a {name}_res. An adapter needs {names}", reply)
+        if "term" in reply.body:
+            raise refusal(f"Have an adapter's from_node turn this into a {name}_res.", reply)
         raise Stopped("failed", f"Expected {name}_res, and not an error.", reply)
 
     async def _reply_to(self, peer: str, msg_id: int, seconds: float) -> Sent | None:
@@ -323,8 +341,11 @@ class Script(Peers):
     # The node as the leader
 
     async def wins(
-        self, voters: Collection[str] = (), followers: Collection[str] | None = None
-    ) -> None:
+        self,
+        voters: Collection[str] = (),
+        followers: Collection[str] | None = None,
+        refusers: Collection[str] = (),
+    ) -> Campaign:
         """The node campaigns, gets these votes, and acts as leader. By default, all peers vote.
 
         From then on, the `followers` (by default, all peers) answer its append_entries.
@@ -332,19 +353,20 @@ class Script(Peers):
         with given():
             campaign = await self.campaigns()
         self.answers = lambda append: followers is None or append.dest in followers
-        for voter in voters or self.peers:
-            self.vote(campaign[voter])
+        for peer in [*refusers, *(voters or self.peers)]:
+            self.vote(campaign[peer], granted=peer not in refusers)
         what = f"an append_entries of term {self.term}"
         await self.expect(lambda: any(each.term == self.term for each in self.appends), what)
         self._may_ignore_votes = True
         await self.pause()
+        return campaign
 
     async def elect(
         self, voters: Collection[str] = (), followers: Collection[str] | None = None
-    ) -> None:
+    ) -> Campaign:
         """Like `wins`, for a test of another rule."""
         with given():
-            await self.wins(voters, followers)
+            return await self.wins(voters, followers)
 
     async def sends_to(self, peer: str) -> Append:
         """The node sends the peer another append_entries."""
@@ -381,13 +403,11 @@ class Script(Peers):
         return accepted()[peers[0]]
 
     def _not_replicated(self, request: Request, peer: str) -> Stopped:
-        for append in reversed(self.appends):
-            if append.dest == peer and append.index_of(request) and not self.matches(append):
-                log = f"has the terms {self.logs[peer]}" if self.logs[peer] else "is empty"
-                text = (
-                    f"Expected a prev_log_index and prev_log_term that match: {peer}'s log {log}."
-                )
-                return Stopped("failed", text, append)
+        to_peer = [append for append in self.appends if append.dest == peer]
+        if to_peer and not self.matches(to_peer[-1]):
+            log = f"has the terms {self.logs[peer]}" if self.logs[peer] else "is empty"
+            text = f"Expected a prev_log_index and prev_log_term that match: {peer}'s log {log}."
+            return Stopped("failed", text, to_peer[-1])
         if not self.dialect.samples:  # it is not known yet how the node sends a write
             for sent in self.sent:
                 is_unknown = sent.dest == peer and sent.body.get("type") not in [*FIELDS]
@@ -468,16 +488,23 @@ class Script(Peers):
 
     def cas(self, after: Request) -> Request:
         """Replaces the value that another request writes with a new one."""
-        return self._request("cas", "to", **{"from": after.value})
+        return self._request("cas", "to", "", **{"from": after.value})
+
+    def write_as(self, client: str, msg_id: int) -> Request:
+        """Writes a new value, with this client and msg_id."""
+        return self._request("write", "value", client, msg_id=msg_id)
 
     def read(self) -> Request:
         return self._request("read")
 
-    def _request(self, type: str, *value_fields: str, **fields: int) -> Request:
+    def _request(
+        self, type: str, value_field: str = "", client: str = "", **fields: int
+    ) -> Request:
         number = self._first_request + len(self.requests)
-        body = {"type": type, "key": KEY, **fields, "msg_id": FIRST_MSG_ID + number}
-        body |= dict.fromkeys(value_fields, FIRST_VALUE + number)
-        self.requests.append(request := Request(self.clients[number], body, FIRST_VALUE + number))
+        value = FIRST_VALUE + number
+        body = {"type": type, "key": KEY, "msg_id": FIRST_MSG_ID + number, **fields}
+        body |= {value_field: value} if value_field else {}
+        self.requests.append(request := Request(client or self.clients[number], body, value))
         self.send(request.client, body)
         return request
 

@@ -186,7 +186,7 @@ class SimulatedNode:
         if self._node:
             self._steps_left = self._random.randrange(MAX_KILL_DELAY_STEPS)
             delay = self._random.uniform(0, MAX_KILL_DELAY_SECONDS)
-            timer = asyncio.get_running_loop().call_later(delay, self._die)
+            timer = asyncio.get_running_loop().call_later(delay, self.die)
             await self._died.wait()
             timer.cancel()
 
@@ -223,7 +223,8 @@ class SimulatedNode:
         if not self._survives_step():
             raise Killed
 
-    def _die(self) -> None:
+    def die(self) -> None:
+        """Kills the node now."""
         self.log.mark("killed")
         self.stop()
         self._died.set()
@@ -274,14 +275,14 @@ class SimulatedNode:
         except Exited as error:
             raise Aborted("node-exited", self.node_id, error=str(error)) from error
         except Killed:
-            self._die()
+            self.die()
             return
         lines = [line for line in self._outbox if self._survives_step()]
         self._outbox.clear()
         for line in lines:
             self._on_stdout(line)
         if not self._survives_step():
-            self._die()
+            self.die()
         elif self._node and self._node.due != self._timer_due:
             self._schedule_timer()
 
