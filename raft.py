@@ -17,8 +17,8 @@ server that has no replication. So does this file, and each further part builds 
 To learn Raft, read parts 1 and 2. Section and figure numbers refer to the Raft paper (Ongaro and
 Ousterhout, "In Search of an Understandable Consensus Algorithm"), and "thesis" to Ongaro's
 dissertation. Part 2 has three things from the thesis: Pre-Vote, a leader that steps down when it is
-cut off, and reads that skip the log. Its own additions are a measured election timeout, and a few
-lines for nodes that lose their disk.
+cut off, and reads that skip the log. Its own additions are a measured election timeout, a shortcut
+for reads at followers, and a few lines for nodes that lose their disk.
 
 README.md has the store's guarantees, and tests/LIMITS.md their limits.
 """

@@ -1,1 +1,1 @@
-"""Development tools: the soak test, the benchmark, `make why`, and in-process clusters."""
+"""Development tools: the model, the soak test, the benchmark, `make real`, and clusters."""

@@ -1,4 +1,4 @@
-"""Each conformance test can fail, and no correct Raft fails one. All of these are simulated."""
+"""Each conformance test fails a buggy variant of simple_raft.py, and passes the correct ones."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Checks that each reply carries the payload of its request (maelstrom.workload.echo/checker).
 
 A definite error counts as a wrong reply. Operations with an unknown outcome are ignored, as they
-are in Maelstrom.
+are in Maelstrom. The text of an error is Maelstrom's too, because it is part of results.edn.
 """
 
 from __future__ import annotations

@@ -136,7 +136,10 @@ def _outage(
     """Checks the time from the `last` served operation to `end` (ns), or to the end of the run.
 
     A fault that can stop a cluster excuses any outage, and so does the time that a correct cluster
-    needs to recover.
+    needs to recover. So only fault-free periods count, up to the start of the last failed
+    operation, and each is shortened by RECOVERY_DELAYS times --latency. They must reach one of the
+    pairs in MIN_FAULT_FREE, and MIN_OUTAGE_OPERATIONS of the failed operations must begin in them.
+    Duplicated messages are no excuse, and nor are network faults if there is only one node.
     """
     if len(failed) < MIN_OUTAGE_OPERATIONS:
         return

@@ -143,7 +143,7 @@ class Progress(Observer):
 
     def on_recovery(self) -> None:
         self._console.progress("")
-        self._console.info("workbench", "Waiting for recovery...")
+        self._console.info("workbench", "Giving the nodes time to recover...")
         self._console.flush()
 
     def on_analysis(self) -> None:
