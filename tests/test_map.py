@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from learn import chapter1
 from node import Body, RPCError
 from raft import Map
 
@@ -32,22 +33,27 @@ def txn(*operations: list[Any]) -> Body:
 
 # Operations
 
+both_maps = pytest.mark.parametrize("Map", [Map, chapter1.Map], ids=["raft.py", "chapter1.py"])
 
-def test_a_read_returns_the_value_of_a_key() -> None:
+
+@both_maps
+def test_a_read_returns_the_value_of_a_key(Map: Any) -> None:
     state = Map({1: 2, 3: None})
     assert state.apply(read(1)) == (state, {"type": "read_ok", "value": 2})
     assert state.apply(read(3)) == (state, {"type": "read_ok", "value": None})
     assert state.apply(read(4)) == (state, NOT_FOUND)
 
 
-def test_a_write_returns_a_new_map_and_leaves_the_old_one_unchanged() -> None:
+@both_maps
+def test_a_write_returns_a_new_map_and_leaves_the_old_one_unchanged(Map: Any) -> None:
     old = Map({1: 2})
     new, reply = old.apply(write(1, 5))
     assert reply == {"type": "write_ok"}
     assert (dict(old.map), dict(new.map)) == ({1: 2}, {1: 5})
 
 
-def test_a_cas_writes_only_if_the_value_matches() -> None:
+@both_maps
+def test_a_cas_writes_only_if_the_value_matches(Map: Any) -> None:
     old = Map({1: 2})
     new, reply = old.apply(cas(1, 2, 3))
     assert reply == {"type": "cas_ok"}

@@ -15,6 +15,7 @@ import sys
 import tarfile
 import textwrap
 import unicodedata
+from collections import ChainMap
 from collections.abc import Container
 from concurrent.futures import ThreadPoolExecutor
 from graphlib import TopologicalSorter
@@ -24,7 +25,7 @@ import pytest
 
 from raft import Map
 from support import ROOT
-from support.raft_variants import BUGS, variant
+from support.raft_variants import BUGS, TUTORIAL_BUGS, variant
 from support.terminal import ENVIRONMENT, maelstrom, runnable
 from tools.world import World
 from workbench.cli.flags import EXTENSION_FLAGS
@@ -50,7 +51,8 @@ def run(folder: Path, command: str) -> tuple[int, str]:
     if args.startswith("test"):
         seconds = 10 if "lin-kv" in args or node_args else 2  # a cas must succeed, or a bug show
         seconds *= 3 if "kill" in args else 1
-        args += f" --simulate --seed 1 --time-limit {seconds}"
+        needs_its_time = "kill" in args and "--search" in args  # a majority is rarely up
+        args += " --simulate --seed 1" + ("" if needs_its_time else f" --time-limit {seconds}")
     elif args.startswith("conformance"):
         args += " --simulate --seed 1"
     argv = [sys.executable, "maelstrom", *shlex.split(args + dashes + node_args)]
@@ -88,20 +90,55 @@ def test_the_commands_in_the_readmes_work(folder: Path) -> None:
             tests, pool.map(lambda command: run(folder, command), tests), strict=True
         ):
             assert status == any(flag in command for flag in BUG_FLAGS), f"{command}\n{out[-3000:]}"
-    assert run(folder, "check store/latest")[0] != 255
+    # The commands ran side by side, so any of them may be the latest.
+    unreplicated = next(command for command in tests if "--unreplicated" in command)
+    for command, status in (tests[0], 0), (unreplicated, 1):
+        run(folder, command)
+        assert run(folder, "check store/latest")[0] == status
 
 
 def test_the_commands_in_the_learners_guide_work(folder: Path) -> None:
     """simple_raft.py stands for what the learner writes after chapter 1."""
     first_chapter, later = GUIDE.split("## From Ruby to Python")
-    ((name, text),) = re.findall(FILE, first_chapter)
-    answer = (ROOT / "tests" / "learn" / "simple_raft.py").read_text()
+    (copy,) = re.findall(r"^    (cp .*)", first_chapter, re.MULTILINE)
     statuses = []
-    for program, part in (text, first_chapter), (answer, later):
-        runnable(folder / name, program)
+    for setup, part in (copy, first_chapter), (copy.replace("chapter1", "simple_raft"), later):
+        subprocess.run(setup, shell=True, cwd=folder, check=True)
         commands = re.findall(COMMAND, part, re.MULTILINE)
         statuses += [run(folder, " ".join(command))[0] for command in commands]
-    assert statuses == [0, 1, 0, 2, *[0] * 9]
+    assert statuses == [0, 1, 0, 2, *[0] * 11]
+
+
+def test_the_guides_fixes_are_lines_of_simple_raft() -> None:
+    """A quotation may leave out comments and docstrings, and any lines where it has "..."."""
+
+    def code_of(text: str) -> str:
+        lines = re.sub(r'""".*"""|(^|  )# .*', "", text, flags=re.MULTILINE).splitlines()
+        return "\n".join(["", *filter(None, map(str.strip, lines)), ""])
+
+    source = code_of((ROOT / "tests" / "learn" / "simple_raft.py").read_text())
+    blocks = re.findall(r"```python\n(?!import|NAMES)(.*?)```", GUIDE, re.DOTALL)
+    assert len(blocks) == 11
+    for part in (part for block in blocks for part in block.split("...")):
+        assert code_of(part) in source, part
+
+
+@pytest.mark.parametrize("chapter", TUTORIAL_BUGS)
+def test_a_follower_of_the_tutorial_gets_the_failures_that_the_guide_lists(
+    chapter: int, tmp_path: Path
+) -> None:
+    """The node has the bugs of this chapter and of the later ones."""
+    bugs = [edits for number, edits in TUTORIAL_BUGS.items() if number >= chapter]
+    program = variant(tmp_path, dict(ChainMap(*bugs)))
+    args = f"conformance --bin {program} --chapter {chapter} --simulate --seed 1"
+    out = maelstrom(tmp_path, *args.split())[1]
+    failures = re.findall(r"^(?:First failure:| ) ([a-z]+-[a-z-]+)(?:\.|$)", out, re.MULTILINE)
+
+    section = GUIDE.partition(f"## Chapter {chapter}")[2].partition("\n## ")[0]
+    listed = re.findall(r"^\*\*`([a-z-]+)`\.\*\*", section, re.MULTILINE)
+    assert sorted(failures) == sorted(listed) and "undecided" not in out
+    count = ["no", "one", "two", "three", "four", "five"][len(listed)]
+    assert f"**Expect** {count} failures" in section
 
 
 def test_the_guides_code_for_saving_works(tmp_path: Path) -> None:
@@ -418,7 +455,8 @@ def test_a_launcher_is_not_mistaken_for_the_real_maelstrom(clone: Clone) -> None
     """Many scripts set $MAELSTROM to the path of their Maelstrom, which may be this launcher."""
     (clone.bin / "maelstrom").symlink_to(clone.home / "maelstrom")
     for name in ("", "maelstrom", str(clone.home / "maelstrom"), str(clone.home)):
-        assert "running" not in clone.run("test", MAELSTROM=name)[2]
+        status, out, stderr = clone.run("test", "--help", MAELSTROM=name)
+        assert (status, stderr) == (0, "") and out.startswith("usage: maelstrom test -w WORKLOAD")
 
 
 def test_the_maelstrom_variable_may_name_a_directory(clone: Clone) -> None:

@@ -338,6 +338,22 @@ BUGS: dict[str, Edits] = {
     "retry-is-applied-once": {"if request_id not in self.sessions:": "if True:"},
 }
 
+# By chapter, the bugs of a node that follows the tutorial
+TUTORIAL_BUGS: dict[int, Edits] = {
+    3: {
+        **before("for index, entry in enumerate(", "del self.log[prev_index + 1 :]"),
+        **BUGS["hopeless-candidate-does-not-reset-the-timer"],
+        **BUGS["heartbeats-while-one-is-behind"],
+        **BUGS["next-index-stays-in-range"],
+        'if self.role == "candidate":\n': "if False:\n",  # no test can see this one
+    },
+    4: {
+        **BUGS["follower-commits-only-what-matches"],
+        **BUGS["cluster-of-one-serves"],
+        "self.count_votes()  # in a one": "pass  #",
+    },
+}
+
 SHORT_TIMEOUTS = {
     "ELECTION_TIMEOUT = 2.0": "ELECTION_TIMEOUT = 0.15",
     "HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 0.05",
