@@ -13,7 +13,7 @@ Numbers in parentheses are sections of the Raft paper. A client's request takes 
 
 node.py runs one handler at a time, so there are no locks. It holds outgoing messages back until
 `save` has run, so a vote or an entry is on disk before any other node hears of it.
-Read raft.py next. It uses the same names, and adds Pre-Vote, a leader that steps down when it is
+Read raft.py next. It has similar names, and adds Pre-Vote, a leader that steps down when it is
 cut off, reads that skip the log, measured timeouts, snapshots, and an append-only file.
 """
 

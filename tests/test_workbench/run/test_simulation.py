@@ -400,3 +400,10 @@ def echo(msg):
     assert not problems(run) and matches(run.metadata.interruption, "interrupted", by="pdb")
     # pdb must remove its trace function, or it would disable the watchdog in later tests.
     assert not sys.gettrace()
+
+
+def test_a_node_may_import_from_a_namespace_package(tmp_path: Path) -> None:
+    (tmp_path / "folder").mkdir()
+    (tmp_path / "folder" / "helper.py").touch()
+    program = runnable(tmp_path / "program.py", NODE.format(f"import folder.helper{ECHO}"))
+    assert not problems(simulate(tmp_path, program, "-w echo --time-limit 1"))

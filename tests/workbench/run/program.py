@@ -142,6 +142,8 @@ def require_node_py(source: bytes, path: str) -> None:
     finder = ModuleFinder([os.path.dirname(path)])
     try:
         finder.run_script(path)
+    except AttributeError:
+        pass  # it cannot follow an import from a namespace package, so go by the earlier ones
     except (SyntaxError, ValueError) as error:
         has_python_shebang = b"python" in source.partition(b"\n")[0]
         if isinstance(error, SyntaxError) and has_python_shebang:
