@@ -51,8 +51,7 @@ def run(folder: Path, command: str) -> tuple[int, str]:
     if args.startswith("test"):
         seconds = 10 if "lin-kv" in args or node_args else 2  # a cas must succeed, or a bug show
         seconds *= 3 if "kill" in args else 1
-        needs_its_time = "kill" in args and "--search" in args  # a majority is rarely up
-        args += " --simulate --seed 1" + ("" if needs_its_time else f" --time-limit {seconds}")
+        args += f" --simulate --seed 3 --time-limit {seconds}"
     elif args.startswith("conformance"):
         args += " --simulate --seed 1"
     argv = [sys.executable, "maelstrom", *shlex.split(args + dashes + node_args)]

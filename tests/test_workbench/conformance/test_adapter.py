@@ -35,22 +35,25 @@ EXAMPLE_NODE = {
 }
 
 
-def conformance(folder: Path, edits: Edits, adapter: str | None) -> tuple[int, str]:
+def conformance(
+    folder: Path, edits: Edits, adapter: str | None, chapter: int = 3
+) -> tuple[int, str]:
     """Returns the exit status, and all output as one line."""
     args = ["conformance", "--bin", str(variant(folder, edits)), "--simulate", "--seed=1"]
     if adapter is not None:
         (folder / "mine.py").write_text(adapter)
-    status, out, errors = maelstrom(folder, *args, *["--adapter=mine.py"] * (adapter is not None))
+        args.append("--adapter=mine.py")
+    status, out, errors = maelstrom(folder, *args, f"--chapter={chapter}")
     return status, " ".join([*out.split(), *errors])
 
 
 def test_the_guides_example_makes_its_node_testable(tmp_path: Path) -> None:
     assert conformance(tmp_path, EXAMPLE_NODE, None)[0] == 255
-    assert conformance(tmp_path, EXAMPLE_NODE, EXAMPLE)[0] == 0
+    assert conformance(tmp_path, EXAMPLE_NODE, EXAMPLE, chapter=5)[0] == 0
 
 
 def test_a_failure_shows_the_nodes_own_messages(tmp_path: Path) -> None:
-    status, out = conformance(tmp_path, EXAMPLE_NODE | BUGS["one-vote-in-a-term"], EXAMPLE)
+    status, out = conformance(tmp_path, EXAMPLE_NODE | BUGS["one-vote-in-a-term"], EXAMPLE, 2)
     assert status == 1 and "n3 vote_ok term=100" in out and "--adapter mine.py" in out
 
 
@@ -65,10 +68,10 @@ def test_a_field_that_only_rejections_need_is_no_failure(
 
 def test_an_extra_field_hides_a_failure_until_it_is_listed_as_harmless(tmp_path: Path) -> None:
     buggy = SENT_AT | BUGS["one-vote-in-a-term"]
-    assert conformance(tmp_path, SENT_AT, None)[0] == 0
-    status, out = conformance(tmp_path, buggy, None)
+    assert conformance(tmp_path, SENT_AT, None, chapter=2)[0] == 0
+    status, out = conformance(tmp_path, buggy, None, chapter=2)
     assert status == 255 and 'HARMLESS = ["sent_at"]' in out
-    assert conformance(tmp_path, buggy, 'HARMLESS = ["sent_at"]')[0] == 1
+    assert conformance(tmp_path, buggy, 'HARMLESS = ["sent_at"]', chapter=2)[0] == 1
 
 
 def test_a_failure_does_not_hide_that_later_tests_need_an_adapter(tmp_path: Path) -> None:

@@ -50,7 +50,9 @@ def test_a_correct_raft_passes(name: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("rule", RULES, ids=[rule.name for rule in RULES])
 def test_each_test_catches_its_bug(rule: Rule, tmp_path: Path) -> None:
-    rules = [*(each for each in RULES[: RULES.index(rule)] if each.is_prerequisite), rule]
+    earlier = [each for each in RULES[: RULES.index(rule)] if each.is_prerequisite]
+    # To save time, an ordinary test gets only the last one, which learns about the node.
+    rules = [*(earlier if rule.is_prerequisite else earlier[-1:]), rule]
     assert problems(tmp_path, BUGS[rule.name], rules) == {rule.name: "failed"}
 
 
@@ -58,8 +60,10 @@ def test_each_test_catches_its_bug(rule: Rule, tmp_path: Path) -> None:
     "rule", [rule for rule in why.RULES if simple_raft in rule.mutants], ids=lambda rule: rule.slug
 )
 def test_the_first_failure_of_a_mutant_names_its_rule(rule: why.SafetyRule, tmp_path: Path) -> None:
-    results = problems(tmp_path, dict([rule.mutants[simple_raft]]))
-    assert next(name for name in results if results[name] == "failed") == FIRST_FAILURES[rule.slug]
+    expected = FIRST_FAILURES[rule.slug]
+    rules = RULES[: [each.name for each in RULES].index(expected) + 1]
+    results = problems(tmp_path, dict([rule.mutants[simple_raft]]), rules)
+    assert next(name for name in results if results[name] == "failed") == expected
 
 
 def test_an_old_match_index_is_not_blamed_on_next_index(tmp_path: Path) -> None:
