@@ -1,0 +1,380 @@
+"""Chapter 4: committing. An entry is committed once no later leader can lack it."""
+
+from __future__ import annotations
+
+from workbench.clock import now
+from workbench.conformance.adapter import FIELDS
+from workbench.conformance.dialect import values_in
+from workbench.conformance.peers import NODE, Stopped
+from workbench.conformance.rules.replication import lead_and_lose
+from workbench.conformance.rules.rule import rule
+from workbench.conformance.script import NEVER, Script, given
+
+
+@rule(4, "5.3", nodes=5)
+async def majority_commits(n1: Script) -> None:
+    """Once a majority has an entry, the leader commits it, applies it, and replies."""
+    await n1.elect(followers=["n2", "n3"])
+    await n1.succeeds(write := n1.write(), because="three of five nodes have the entry")
+    await n1.reads(write.value, because="that write has succeeded")
+
+
+@rule(4, "5.3", nodes=4)
+async def half_does_not_commit(n1: Script) -> None:
+    """A leader applies an entry and replies only once more than half of all nodes have it."""
+    await n1.elect()
+    await n1.does_not_succeed(n1.write(reaching=["n2"]), "only two of four nodes have the entry")
+
+
+@rule(4, "5.3")
+async def leader_announces_the_commit(n1: Script) -> None:
+    """leader_commit is the leader's commit index, so that followers know what they may apply."""
+    await n1.elect()
+    with given():
+        index = await n1.replicates(write := n1.write(), "n2", "n3")
+    first = next(append for append in n1.appends if append.index_of(write))
+    if first.commit_index >= index:
+        raise Stopped("failed", "Expected a lower leader_commit: only n1 has the entry.", first)
+    what = "an append_entries whose leader_commit covers the write"
+    await n1.expect(lambda: any(append.commit_index >= index for append in n1.appends), what)
+
+
+@rule(4, "5.3")
+async def entries_apply_once_and_in_order(n1: Script) -> None:
+    """A node applies each committed entry once, in the order of the log."""
+    await n1.elect()
+    write = n1.write(reaching=[])
+    await n1.assume_handled(0.02)  # without replies, a leader may soon step down
+    cas = n1.cas(after=write)
+    await n1.pause(0.06)
+    n1.answers = lambda append: True
+    n1.unanswered.reverse()  # so that one reply may commit both
+    n1.release("n2")
+    await n1.succeeds(write, because="a majority has the entry")
+    await n1.succeeds(cas, because="the cas comes after the write")
+    await n1.reads(cas.value, because="the cas comes after the write")
+    await n1.succeeds(cas, because="the cas is applied once")
+
+
+@rule(4, "5.3")
+async def failed_cas_changes_nothing(n1: Script) -> None:
+    """A cas whose value does not match gets a reply, changes nothing, and blocks no later entry."""
+    await n1.elect()
+    with given():
+        await n1.succeeds(first := n1.write(), because="all nodes have the entry")
+        await n1.succeeds(second := n1.write(), because="all nodes have the entry")
+    cas = n1.cas(after=first)
+    await n1.expect(lambda: n1.replies_to(cas), "a reply to the cas")
+    await n1.reads(second.value, because=f"the cas expected {first.value}")
+
+
+@rule(4, "5.3", nodes=5)
+async def follower_counts_once(n1: Script) -> None:
+    """A follower counts once toward a majority, however often it acknowledges an entry."""
+    await n1.elect()
+    with given():
+        await n1.replicates(write := n1.write(reaching=["n2"]), "n2")
+    n1.answer(next(append for append in n1.accepted if append.index_of(write)))
+    await n1.does_not_succeed(write, "only n1 and n2 have the entry, of five nodes")
+
+
+@rule(4, "5.3")
+async def reply_covers_only_its_request(n1: Script) -> None:
+    """A reply acknowledges the entries that its request carried, and none that came later.
+
+    Set match_index from the request's prev_log_index and entries, not from the log's length.
+    """
+    await n1.elect(followers=[])
+    *_, write = (n1.write() for _ in range(30))  # more than may fit in one message
+    await n1.wait(lambda: any(append.index_of(n1.requests[0]) for append in n1.appends), NEVER)
+    await n1.pause()
+    n1.answers = lambda append: not append.index_of(write)
+    n1.release("n2", "n3")
+    await n1.does_not_succeed(write, "no follower has acknowledged the entry")
+
+
+@rule(4, "5.3")
+async def resent_entry_counts_once(n1: Script) -> None:
+    """If a follower acknowledges the same entry in two replies, match_index moves once."""
+    await n1.elect()
+    first = n1.write(reaching=[])
+    await n1.wait(lambda: len(n1.unanswered) >= 6, NEVER)
+    second = n1.write(reaching=[])
+    await n1.pause()
+    n1.answers = lambda append: not append.index_of(second)
+    n1.release("n2")
+    await n1.does_not_succeed(second, f"n2 has acknowledged only the write of {first.value}")
+
+
+@rule(4, "5.3")
+async def commit_follows_the_majority(n1: Script) -> None:
+    """If the logs differ in length, a leader commits only as far as a majority of them reaches.
+
+    Sort the indexes as numbers, and take the lowest among the highest majority.
+    """
+    await n1.elect()
+    with given():
+        n1.write()
+        await n1.replicates(n1.write(), "n2", "n3")
+        n1.answers = lambda append: append.dest == "n2"
+        for write in [n1.write() for _ in range(8)]:  # so that n2's index has two digits
+            await n1.replicates(write, "n2")
+    await n1.passes_on(n1.write(reaching=[]))
+    last = n1.write(reaching=[])
+    await n1.pause()
+    n1.answers = lambda append: not append.index_of(last)
+    n1.release("n2")
+    await n1.does_not_succeed(last, "only n1 has the entry")
+
+
+@rule(4, "5.3")
+async def rejection_acknowledges_nothing(n1: Script) -> None:
+    """A reply with success=false does not move match_index."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    await n1.elect(followers=[])
+    n1.answers = lambda append: append.dest == "n3" and not n1.matches(append)
+    await n1.does_not_succeed(n1.write(), "n3 has only rejected entries, and n2 is silent")
+
+
+@rule(4, "5.3", nodes=5)
+async def match_index_is_reset(n1: Script) -> None:
+    """Each time a node becomes leader, match_index starts at zero."""
+    await lead_and_lose(n1, acknowledged_by=["n2"])
+    await n1.elect(followers=["n3"])
+    await n1.does_not_succeed(n1.write(), "n2 has acknowledged nothing in this term")
+
+
+@rule(4, "5.1", nodes=5)
+async def late_reply_acknowledges_nothing(n1: Script) -> None:
+    """A leader ignores the reply to a request that it sent in an earlier term."""
+    await lead_and_lose(n1, acknowledged_by=[])
+    first_term = n1.appends[0].term
+    await n1.elect(followers=["n3"])
+    write = n1.write()
+    await n1.pause()
+    n1.answers = lambda append: append.dest == "n3" or append.term == first_term
+    n1.release("n2")
+    await n1.does_not_succeed(write, f"n2 acknowledged the entries of term {first_term}, not this")
+
+
+@rule(4, "5.3", nodes=5)
+async def follower_applies_only_committed_entries(n1: Script) -> None:
+    """A follower applies an entry only once the leader has said that it is committed."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+        await n1.pause()
+        (value,) = await n1.accepts("n3", term=200, entries=[200], commit=1)
+    await n1.elect()
+    await n1.reads(value, because="the entry of term 100 was replaced, and never committed")
+
+
+async def does_not_commit_the_old_entry(n1: Script) -> None:
+    await n1.pause()
+    n1.write()  # makes n1 send its commit index soon
+    await n1.never(
+        lambda: (append for append in n1.appends if append.commit_index >= 1),
+        "leader_commit that covers the entry of term 100",
+        f"no follower has an entry of term {n1.term}",
+    )
+
+
+@rule(4, "5.4.2", nodes=5)
+async def old_entry_is_not_committed_by_counting(n1: Script) -> None:
+    """A majority commits an entry only if it is from the leader's own term.
+
+    Figure 8 shows how a later leader could still replace an older entry. Such an entry is
+    committed along with a newer one.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    await n1.elect(followers=[])
+    n1.answers = lambda append: append.dest in ("n2", "n3") and append.last_index <= 1
+    n1.release("n2", "n3")
+    await n1.wait(lambda: n1.logs["n3"], NEVER)
+    await does_not_commit_the_old_entry(n1)
+
+
+@rule(4, "5.4.2", nodes=5)
+async def new_entry_does_not_commit_an_old_one(n1: Script) -> None:
+    """The entry that a majority has must be from the leader's term. A newer one is not enough.
+
+    Check the term of the entry that is about to be committed, and not that of the last entry.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    await n1.elect(followers=[])
+    n1.answers = lambda append: append.dest == "n3" and not n1.matches(append)
+    n1.release("n3")
+    await n1.wait(lambda: any(a.dest == "n3" and n1.matches(a) for a in n1.unanswered), NEVER)
+    await n1.passes_on(n1.write())
+    n1.answers = lambda append: append.dest in ("n2", "n3") and append.last_index <= 1
+    n1.release("n2", "n3")
+    await does_not_commit_the_old_entry(n1)
+
+
+@rule(4, "8")
+async def new_leader_applies_old_entries(n1: Script) -> None:
+    """A new leader applies the entries of earlier leaders before it serves a read."""
+    with given():
+        (value,) = await n1.accepts("n2", term=100, entries=[100])
+    await n1.elect(followers=[])
+    n1.answers = lambda append: append.dest == "n3"  # n3 lacks the entry
+    await n1.reads(value, because="n2 may have committed that write, and replied to its client")
+
+
+@rule(4, "5.3")
+async def old_entries_do_not_block_new_ones(n1: Script) -> None:
+    """An acknowledgement covers all entries up to the last one sent, also those of other leaders.
+
+    Keep one match_index for each follower, and not a count of acknowledgements for each entry.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100, 100])
+    n1.logs["n3"] = [100, 100]
+    await n1.elect()
+    await n1.serves_a_write(because="all nodes have all entries")
+
+
+@rule(4, "5.3", nodes=5)
+async def rejected_message_commits_nothing(n1: Script) -> None:
+    """A follower uses leader_commit only if it accepts the message, even in a heartbeat."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+        for entries in [], [200]:
+            because = "n1's entry has term 100"
+            await n1.rejects("n3", 200, prev=[200], entries=entries, commit=1, because=because)
+        await n1.pause()
+        (value,) = await n1.accepts("n3", term=200, entries=[200], commit=1)
+    await n1.elect()
+    await n1.reads(value, because=f"n3 committed the write of {value}, and not the one it replaced")
+
+
+@rule(4, "5.3", nodes=5)
+async def follower_commits_only_what_matches(n1: Script) -> None:
+    """A follower commits no further than the end of the leader's message.
+
+    Beyond that, the follower's log may differ from the leader's. So limit leader_commit to
+    prev_log_index plus the number of entries. The tutorial limits it to the size of the log, which
+    is safe only while a follower deletes all that follows each message.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100, 100])
+        await n1.accepts("n3", term=200, prev=[100], commit=2)
+        await n1.pause()
+        (value,) = await n1.accepts("n3", term=200, prev=[100], entries=[200], commit=2)
+    await n1.elect()
+    await n1.reads(value, because=f"n3 committed the write of {value}, and not the one it replaced")
+
+
+@rule(4, "8", nodes=5)
+async def replaced_write_does_not_succeed(n1: Script) -> None:
+    """If another leader's entry replaces a write, its client gets no write_ok."""
+    await n1.elect()
+    await n1.passes_on(write := n1.write(reaching=[]))
+    with given():
+        await n1.accepts("n2", term=100, entries=[100, 100], commit=2)
+    await n1.does_not_succeed(write, "n2's entries have replaced it")
+
+
+@rule(4, "8", nodes=5)
+async def reply_belongs_to_the_entry(n1: Script) -> None:
+    """A leader replies to the client of the entry that it applies, and not to that of its index.
+
+    Another leader may have replaced the entry that this node once put at that index.
+    """
+    await lead_and_lose(n1, acknowledged_by=[])
+    replaced = n1.requests[0]
+    await n1.elect()
+    with given():
+        await n1.succeeds(n1.write(), because="all nodes have the entry")
+    if not any(append.index_of(replaced) for append in n1.accepted if append.term == n1.term):
+        await n1.does_not_succeed(replaced, "n3's entry has replaced it")
+
+
+@rule(4, "8", nodes=5)
+async def pending_write_does_not_fail(n1: Script) -> None:
+    """A deposed leader does not report that a write has failed: a later leader may commit it."""
+    await n1.elect()
+    with given():
+        await n1.replicates(write := n1.write(reaching=["n2"]), "n2")
+        await n1.append_entries("n2", term=100, prev=n1.logs["n2"])
+    await n1.does_not_fail(write, "n2 has the entry, and is the new leader")
+
+
+@rule(4, "8", nodes=5)
+async def follower_drops_no_request(n1: Script) -> None:
+    """A follower forwards a client's request to its leader, or rejects it."""
+    with given():
+        await n1.votes_for("n3", term=100)
+        await n1.accepts("n2", term=100)
+    write, end = n1.write(), now() + n1.patience
+    while now() < end:
+        await n1.pause()
+        await n1.append_entries("n2", term=100)
+        bodies = (sent.body for sent in n1.sent if sent.dest in ("n2", write.client))
+        if any(str(body.get("type")) not in FIELDS or values_in(body) for body in bodies):
+            return
+    raise Stopped("failed", f"Expected a reply to {write.client}, or a message to the leader, n2.")
+
+
+@rule(4, "8")
+async def forwarded_write_does_not_fail(n1: Script) -> None:
+    """A follower that has forwarded a write does not report that it has failed."""
+    with given():
+        await n1.accepts("n2", term=100)
+    if await n1.passes_on(write := n1.write()):
+        await n1.does_not_fail(write, "n2 may have received the write, even if it does not reply")
+
+
+@rule(4, "8")
+async def follower_relays_the_reply(n1: Script) -> None:
+    """A follower that forwards a request as its own passes the leader's reply on to the client."""
+    with given():
+        await n1.accepts("n2", term=100)
+    forwarded = await n1.passes_on(n1.write())
+    is_own_write = forwarded and (forwarded.src, forwarded.own_body.get("type")) == (NODE, "write")
+    if not (forwarded and is_own_write and forwarded.own_body.get("msg_id") is not None):
+        return
+    await n1.elect()  # to see whether, as the leader, it would reply to the follower
+    if not await n1.serves_forwarded(forwarded):
+        return
+    with given():
+        await n1.accepts("n2", term=200, prev=n1.logs["n2"])
+    if forwarded := await n1.passes_on(write := n1.write()):
+        n1.send("n2", {"type": "write_ok", "in_reply_to": forwarded.own_body.get("msg_id")})
+        await n1.succeeds(write, because="n2 has replied to the write that n1 forwarded")
+
+
+@rule(4, "8")
+async def follower_serves_no_read(n1: Script) -> None:
+    """A follower does not answer a read from its own state, which may be out of date."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100], commit=1)
+    await n1.does_not_succeed(n1.read(), "n2 may have committed later writes")
+
+
+@rule(4, "8", nodes=5)
+async def isolated_leader_serves_no_read(n1: Script) -> None:
+    """A leader answers a read only after a majority has replied to messages sent since.
+
+    Put reads in the log, like writes. A lease would rely on clocks, and fails this test.
+    """
+    await n1.elect()
+    with given():
+        await n1.succeeds(n1.write(), because="all nodes have the entry")
+        n1.answers = lambda append: append.dest == "n2"
+        earlier = await n1.sends_to("n3")
+    read = n1.read()
+    await n1.pause()
+    n1.answer(earlier)
+    await n1.does_not_succeed(read, "n3, n4 and n5 may have elected another leader before the read")
+
+
+@rule(4, "5.3", nodes=1, tutorial_bug=True)
+async def cluster_of_one_serves(n1: Script) -> None:
+    """A node that is alone is a majority, so it elects itself and commits without any reply.
+
+    Count the votes after the node's own, and try to commit after appending an entry.
+    """
+    await n1.serves_a_write(because="n1 is the whole cluster")
