@@ -354,12 +354,22 @@ TUTORIAL_BUGS: dict[int, Edits] = {
     },
 }
 
+ASSERTIONS = {
+    "    Raft(Node()).node.main()": (
+        f"    sys.path.append({str(ROOT / 'tests')!r})\n"
+        "    from support.raft_assertions import Assertions\n"
+        "    class Variant(Assertions, Raft): pass\n"
+        "    Variant(Node()).node.main()"
+    )
+}
+APPEND_NO_OP = 'self.log.append({"term": self.term, "op": {}, "request_id": ""})'
+NO_OP = before("self.send_heartbeats()\n\n    # Chapter 3", APPEND_NO_OP)
 SHORT_TIMEOUTS = {
     "ELECTION_TIMEOUT = 2.0": "ELECTION_TIMEOUT = 0.15",
     "HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 0.05",
     "TICK = 0.04": "TICK = 0.01",
 }
-CORRECT: dict[str, Edits] = {
+DESIGNS: dict[str, Edits] = {
     "unchanged": {},
     "short timeouts": SHORT_TIMEOUTS,
     "short timeouts, and steps down without replies": SHORT_TIMEOUTS | CHECK_QUORUM,
@@ -403,10 +413,6 @@ CORRECT: dict[str, Edits] = {
         'self.log[next_index - 1]["term"]': 'self.log[next_index - 1]["term"] or self.term',
         "or self.log[prev_index]": "or prev_index and self.log[prev_index]",
     },
-    "a no-op": before(
-        "self.send_heartbeats()\n\n    # Chapter 3",
-        'self.log.append({"term": self.term, "op": {}, "request_id": ""})',
-    ),
     "the leader replies to a follower's client": {
         f"forwarded, {RELAY}": 'forwarded | {"origin": self.waiting.pop(request_id)}, id',
         "self.waiting[request_id] = msg\n            self.propose": (
@@ -419,10 +425,6 @@ CORRECT: dict[str, Edits] = {
         "HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 3.0",
     },
     "campaigns at once": {"node.on_init(self.reset_election_timer)": ""},
-    "a no-op, which the first message skips": before(
-        'self.set_role("leader")',
-        'self.log.append({"term": self.term, "op": {}, "request_id": ""})',
-    ),
     "one entry with each heartbeat": {
         "MAX_ENTRIES = 20": "MAX_ENTRIES = 1",
         "self.replicate()": "pass",
@@ -435,8 +437,19 @@ CORRECT: dict[str, Edits] = {
             '"entries": [[i, e["term"], b64encode(json.dumps({**e, "term": 0}).encode()).decode()] '
             f"for i, e in enumerate({ENTRIES}, next_index)]"
         ),
-        'in enumerate(request["entries"], start=prev_index + 1):': (
-            'in [(i, json.loads(b64decode(e)) | {"term": t}) for i, t, e in request["entries"]]:'
+        **before(
+            ACCEPT,
+            'for at, (i, t, e) in enumerate(request["entries"]):',
+            '    assert i == request["prev_log_index"] + 1 + at',
+            '    request["entries"][at] = json.loads(b64decode(e)) | {"term": t}',
         ),
     },
+}
+CORRECT: dict[str, Edits] = {
+    name: edits | ASSERTIONS
+    for name, edits in {
+        **DESIGNS,
+        **{f"{name}, with a no-op": edits | NO_OP for name, edits in DESIGNS.items()},
+        "a no-op, which the first message skips": before('self.set_role("leader")', APPEND_NO_OP),
+    }.items()
 }

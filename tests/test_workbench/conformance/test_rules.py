@@ -12,6 +12,7 @@ from support.raft_variants import BUGS, CORRECT, Edits, variant
 from workbench.conformance.adapter import Adapter
 from workbench.conformance.rules import RULES, Rule
 from workbench.conformance.runner import run_tests
+from workbench.conformance.script import Script
 from workbench.model.options import Options
 
 # For each mutant of `make why`, the first test that it fails
@@ -46,6 +47,19 @@ def test_a_correct_raft_passes(name: str, tmp_path: Path) -> None:
         rule for rule in RULES if rule.chapter < 5 or "counter" not in name
     ]  # it has no retries
     assert problems(tmp_path, CORRECT[name], rules) == {}
+
+
+async def overwrites_the_no_op(n1: Script) -> None:
+    await n1.elect()
+    await n1.accepts("n2", term=100, entries=[100])
+
+
+def test_an_impossible_script_fails_a_correct_variant(tmp_path: Path) -> None:
+    """The script is possible as long as the node has committed nothing."""
+    learns = [rule for rule in RULES if rule.is_prerequisite][-1]
+    rules = [learns, RULES[-1]._replace(test=overwrites_the_no_op)]
+    assert problems(tmp_path, CORRECT["unchanged"], rules) == {}
+    assert [*problems(tmp_path, CORRECT["unchanged, with a no-op"], rules).values()] == ["failed"]
 
 
 @pytest.mark.parametrize("rule", RULES, ids=[rule.name for rule in RULES])

@@ -24,7 +24,16 @@ from workbench.conformance.dialect import (
     as_from_n2,
     values_in,
 )
-from workbench.conformance.peers import NODE, Append, Peers, Request, Sent, Stopped, refusal
+from workbench.conformance.peers import (
+    NODE,
+    REPLY_DELAY,
+    Append,
+    Peers,
+    Request,
+    Sent,
+    Stopped,
+    refusal,
+)
 from workbench.model.protocol import ERRORS, NOT_SUPPORTED, Body
 from workbench.model.record import Record
 from workbench.run.simulation import SimulatedNode
@@ -178,7 +187,10 @@ class Script(Peers):
         """The node accepts `entries` after the log `prev`. Returns the values that they write."""
         reply = await self.append_entries(leader, term, prev, entries, commit)
         self._check(reply, because, success=True)
-        self.logs[leader] = [*prev, *entries]
+        log = [*prev, *entries]
+        if commit:  # a majority must have those entries
+            self.logs.update({peer: log[:commit] for peer in self.peers})
+        self.logs[leader] = log
         return [FIRST_VALUE + number for number in self._numbers(prev, entries)]
 
     async def rejects(
@@ -430,6 +442,16 @@ class Script(Peers):
         ]:
             self.unanswered.remove(append)
             self.answer(append)
+
+    async def cut_off(self, *peers: str) -> list[int]:
+        """These peers answer no more append_entries. Returns the longest of their logs.
+
+        A leader that they elect must have that log, which may hold a committed no-op.
+        """
+        answers = self.answers
+        self.answers = lambda append: append.dest not in peers and answers(append)
+        await self.pause(REPLY_DELAY)  # for the answers that are under way
+        return [*max((self.logs[peer] for peer in peers), key=len)]
 
     def depose(self, append: Append, term: int) -> None:
         """Rejects an append_entries from a later term. No further one is answered."""

@@ -272,8 +272,9 @@ async def replaced_write_does_not_succeed(n1: Script) -> None:
     """If another leader's entry replaces a write, its client gets no write_ok."""
     await n1.elect()
     await n1.passes_on(write := n1.write(reaching=[]))
+    log = await n1.cut_off(*n1.peers)
     with given():
-        await n1.accepts("n2", term=100, entries=[100, 100], commit=2)
+        await n1.accepts("n2", term=100, prev=log, entries=[100, 100], commit=len(log) + 2)
     await n1.does_not_succeed(write, "n2's entries have replaced it")
 
 

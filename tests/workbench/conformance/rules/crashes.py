@@ -58,7 +58,7 @@ async def entries_survive(n1: Script) -> None:
     await n1.has_log([100, 100, 100], because="n1 acknowledged three entries before it was killed")
 
 
-@rule(5, "5.3", nodes=5)
+@rule(5, "5.3", nodes=7)  # of five nodes, too few would vote for n4
 async def deletion_survives(n1: Script) -> None:
     """Entries that a follower has deleted or replaced stay that way after a restart."""
     with given():

@@ -173,7 +173,7 @@ async def heartbeat_is_checked(n1: Script) -> None:
     await n1.rejects("n3", term=300, prev=[150], because="n1's entry has term 100")
 
 
-@rule(3, "5.3", nodes=5)
+@rule(3, "5.3", nodes=7)  # of five nodes, too few would vote for n4
 async def conflict_truncates(n1: Script) -> None:
     """If a new entry has another term than the follower's at its index, the follower deletes that
     entry and all after it.
@@ -269,7 +269,7 @@ async def follower_appends_no_request(n1: Script) -> None:
     await n1.has_log([100], because="n1 has never been the leader, and n2 has sent it one entry")
 
 
-@rule(3, "5.2")
+@rule(3, "5.2", nodes=5)
 async def new_role_keeps_the_vote(n1: Script) -> None:
     """Only a new term clears voted_for. Becoming a follower does not."""
     with given():
@@ -506,7 +506,8 @@ async def lost_entries_are_resent(n1: Script) -> None:
 async def later_leader_deposes(n1: Script) -> None:
     """A leader that sees a later term in a request becomes a follower."""
     await n1.elect()
-    await n1.accepts("n2", term=100, because="n2 leads a later term")
+    log = await n1.cut_off("n2", "n3")
+    await n1.accepts("n2", term=100, prev=log, because="n2 leads a later term")
     await n1.has_stepped_down("n2 is the leader of term 100")
 
 
@@ -514,7 +515,7 @@ async def later_leader_deposes(n1: Script) -> None:
 async def later_candidate_deposes(n1: Script) -> None:
     """A leader that adopts a candidate's later term becomes a follower."""
     await n1.elect()
-    reply = await n1.request_vote("n2", term=100)
+    reply = await n1.request_vote("n2", term=100, log=await n1.cut_off("n2"))
     if reply and reply.term == 100:  # it may also ignore the candidate (section 6)
         await n1.has_stepped_down("n1 has moved to term 100, which it has not won")
 
@@ -525,7 +526,7 @@ async def refused_candidate_deposes(n1: Script) -> None:
     await n1.elect()
     with given():
         await n1.replicates(n1.write(reaching=["n2"]), "n2")
-    reply = await n1.request_vote("n3", term=100)
+    reply = await n1.request_vote("n3", term=100, log=await n1.cut_off("n3"))
     if reply and reply.term == 100:
         await n1.has_stepped_down("n1 has moved to term 100, which it has not won")
 
@@ -585,14 +586,17 @@ async def deposed_leader_campaigns(n1: Script) -> None:
 
 
 async def lead_and_lose(n1: Script, acknowledged_by: list[str]) -> None:
-    """n1 leads, and sends two writes to n2. Then n3 leads term 100, and replaces them with one."""
+    """n1 leads, and sends three writes to n2. Then n3 leads term 100, and replaces them with one.
+
+    So even if n1 appends a no-op in each term, its next write gets an index that it has used.
+    """
     await n1.elect()
-    writes = [n1.write(reaching=acknowledged_by) for _ in range(2)]
+    writes = [n1.write(reaching=acknowledged_by) for _ in range(3)]
     with given():
         for write in writes:
             await (n1.replicates(write, "n2") if acknowledged_by else n1.passes_on(write))
         await n1.pause()
-        await n1.accepts("n3", term=100, entries=[100])
+        await n1.accepts("n3", term=100, prev=await n1.cut_off("n3", "n4", "n5"), entries=[100])
 
 
 @rule(3, "5.3", nodes=5)
