@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -23,8 +24,13 @@ from support.raft_variants import (
 )
 from support.terminal import maelstrom, runnable
 from workbench.conformance import runner
+from workbench.conformance.adapter import Adapter
 from workbench.conformance.dialect import Dialect
+from workbench.conformance.rules import RULES
+from workbench.model.options import Options
+from workbench.search import workers
 
+LOAD = 'if folder := os.environ.get("MAELSTROM_DATA_DIR"):'
 COUNT = 'len(request["entries"])'
 
 
@@ -186,6 +192,45 @@ def test_a_program_that_exits_gets_one_explanation(tmp_path: Path) -> None:
     program = runnable(tmp_path / "node", "#!/bin/sh\necho no license >&2\nexit 3\n")
     status, out = conformance(tmp_path, program, "")
     assert status == 255 and out.count("no license") == 1
+
+
+def test_no_more_nodes_start_at_once_than_there_are_cores(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """Each test starts its node twice. The node marks the beginning and the end of each start."""
+    monkeypatch.setattr(workers, "CORES", 1)
+    marks = tmp_path / "marks"
+    slow = before(LOAD, f"os.system('printf [ >>{marks}; sleep 0.6; printf ] >>{marks}')")
+    program = variant(tmp_path, slow)
+    options = Options(bin=program, node_count=1, concurrency=1, seed=1, data_dirs=True)
+    rules = [rule for rule in RULES if rule.name in ("term-survives", "vote-survives")]
+    runner.run_tests(rules, options, Adapter(), lambda done: None)
+    assert re.fullmatch(r"(\[\]){4,}", marks.read_text())
+
+
+def test_a_worker_that_dies_frees_its_core(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(workers, "CORES", 1)
+    program = runnable(tmp_path / "node", "#!/bin/sh\nkill -9 $PPID\n")
+    options = Options(bin=program, node_count=1, concurrency=1, seed=1)
+    (outcome,) = runner.run_tests(RULES[:1], options, Adapter(), lambda done: None).values()
+    assert (outcome.result, outcome.text) == ("undecided", runner.WORKER_DIED)
+
+
+@pytest.mark.parametrize(
+    "when", ["True", "len(self.node.node_ids) == 4", "os.listdir(os.environ['MAELSTROM_DATA_DIR'])"]
+)
+def test_a_late_init_breaks_no_rule(when: str, tmp_path: Path) -> None:
+    """The node is always late, or in a few tests, or when it restarts."""
+    late = before(LOAD, f"if {when}: self.node.delay_init_ok(lambda: False, at_most=11)")
+    status, out = conformance(tmp_path, late, "--simulate --chapter 5")
+    assert status == 255 and out.count("did not reply to init") == 1, out
+    assert "failure" not in out and "adapter" not in out
+
+
+def test_a_crash_on_a_restart_fails_the_test(tmp_path: Path) -> None:
+    crash = {"json.load(file)": "sys.exit('unreadable')"}
+    status, out = conformance(tmp_path, crash, "--simulate --test term-survives")
+    assert status == 1 and "unreadable" in out
 
 
 def test_an_unknown_test_is_a_usage_error(tmp_path: Path) -> None:

@@ -23,11 +23,13 @@ from workbench.run.cluster import Cluster
 from workbench.run.network import Network
 from workbench.run.tasks import Tasks
 from workbench.run.validation import Validator
+from workbench.search.workers import reserve_core
 
 NODE = "n1"
 MAX_INDEX = 1_000  # no test makes a log nearly as long
 MAX_LOG_BYTES = 4_000_000  # of the node's stderr
 MAX_RATE = 2_000  # messages per second
+POLL_SECONDS = 0.02
 REPLY_DELAY = 0.005  # seconds; keeps a leader that sends again after each reply from spinning
 JSON_TYPES = {int: "an integer", str: "a string", bool: "a boolean", list: "a list"}
 
@@ -121,6 +123,7 @@ class Peers:
 
     def __init__(self, record: Record, dialect: Dialect, adapter: Adapter) -> None:
         self.dialect, self.adapter, self.tasks = dialect, adapter, Tasks()
+        self._shared_folder = record.folder.parent  # holds the folders of all attempts
         self.peers = [peer for peer in record.options.node_ids if peer != NODE]
         self.clients: list[str] = []
         self.requests: list[Request] = []
@@ -150,9 +153,16 @@ class Peers:
             self._network.connect(peer, self._receive)
 
     async def start(self) -> None:
-        await self.cluster.start_node(NODE)
+        await self._start_node()
         # All exist from the start, because a leader may reply to the client of any entry.
         self.clients = [self._network.add_client(self._receive) for _ in range(MAX_CLIENTS)]
+
+    async def _start_node(self) -> None:
+        """Waits for a core first, because nodes that need much CPU to start starve each other."""
+        while not (reservation := reserve_core(self._shared_folder)):
+            await asyncio.sleep(POLL_SECONDS)
+        with reservation:
+            await self.cluster.start_node(NODE)
 
     def send(self, src: str, body: Body) -> int:
         """Sends the node a message, and returns its msg_id."""

@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple
 from workbench import clock
 from workbench.conformance.adapter import Adapter, AdapterError
 from workbench.conformance.dialect import MIN_TIMEOUT, Dialect
-from workbench.conformance.peers import NODE, Problem, Stopped, quote
+from workbench.conformance.peers import NODE, POLL_SECONDS, Problem, Stopped, quote
 from workbench.conformance.rules import RULES, Rule
 from workbench.conformance.script import Script
 from workbench.conformance.transcript import transcript
@@ -26,15 +26,15 @@ from workbench.model.protocol import Body, RunFailure
 from workbench.model.record import Record
 from workbench.report.diagnostics import render
 from workbench.run.program import SIMULATION_PATCHES, Patches
-from workbench.search.workers import CORES, Throttle, Workers
+from workbench.search.workers import CORES, Throttle, Workers, reserve_core
 from workbench.store import node_log, run_files
 
 ATTEMPTS = 3  # that must not pass; a node's threads and timers can spoil any one of them
 MAX_ATTEMPTS = 9  # including those that an election disturbed
-POLL_SECONDS = 0.02
 DEADLINE_FACTOR = 15  # an attempt ends after this many times the script's patience
 LOG_LINES = 5  # that are shown if a message is missing
 WORKER_DIED = "The process that ran this test has died. Is the machine out of memory or disk space?"
+SLOW_START = "If it is only slow, make it start sooner, or run the tests on a less busy machine."
 ENVELOPE_FIELDS = {"type", "msg_id", "in_reply_to"}
 LOG_FILE = f"node-logs/{NODE}.log"
 
@@ -131,16 +131,23 @@ def _run_all(
     first_attempts: Sequence[Attempt], options: Options, on_progress: Callable[[int], object]
 ) -> Generator[tuple[Rule, Outcome], None, None]:
     """Yields the outcomes in order. A test that does not pass is repeated, twice at a time."""
-    queue, unreported = deque(first_attempts), deque(attempt.rule for attempt in first_attempts)
+    queue, unreported = list(first_attempts), deque(attempt.rule for attempt in first_attempts)
     attempts: dict[Rule, dict[int, Outcome]] = {rule: {} for rule in unreported}  # by number
     outcomes: Outcomes = {}
-    throttle = Throttle()
-    with closing(Workers(Path(tempfile.mkdtemp(prefix="rule-")), run_attempt)) as workers:
+    folder, throttle = Path(tempfile.mkdtemp(prefix="rule-")), Throttle()
+
+    def has_room(running: int) -> bool:
+        """A simulation needs a core throughout, whereas a real node needs one only to start."""
+        if options.simulate:
+            return running < CORES
+        if reservation := reserve_core(folder):
+            reservation.close()  # the worker makes its own
+        return reservation is not None and throttle.admit(running, False)
+
+    with closing(Workers(folder, run_attempt)) as workers:
         while unreported:
-            running = len(workers.running)
-            # A simulation needs a core, whereas a real node mostly waits for its timers.
-            if queue and (running < CORES if options.simulate else throttle.admit(running, False)):
-                workers.submit(queue[0], queue.popleft())
+            if queue and has_room(len(workers.running)):
+                workers.submit(queue[0], queue.pop(0))
             for outcome, attempt in workers.finished(POLL_SECONDS):
                 so_far = attempts[attempt.rule]
                 so_far[attempt.number] = outcome or Outcome(
@@ -151,7 +158,8 @@ def _run_all(
                 if final := _decide([so_far[number] for number in sorted(so_far)]):
                     outcomes[attempt.rule] = final
                 else:
-                    queue.extendleft(attempt._replace(number=len(so_far) + n) for n in range(2))
+                    queue += (attempt._replace(number=len(so_far) + n) for n in range(2))
+                    queue.sort(key=lambda each: unreported.index(each.rule))
             on_progress(len(outcomes))
             while unreported and unreported[0] in outcomes:
                 yield unreported[0], outcomes[unreported.popleft()]
@@ -213,6 +221,13 @@ def run_attempt(attempt: Attempt, folder: Path) -> Outcome:
 def _outcome_of(error: Stopped | RunFailure, rule: Rule, script: Script, record: Record) -> Outcome:
     """Describes an attempt that has not passed."""
     finding = error.finding if isinstance(error, RunFailure) else None
+    errors = [render(each, record) for each in errors_in_logs(record.folder, finding)]
+    if finding and finding.code == "setup-timeout":
+        verb = "restart" if script.clients else "start"
+        texts = [f"{NODE} did not {verb} in the test {rule.name}.", render(finding, record)]
+        texts += [*(errors or _last_lines(record.folder / LOG_FILE)), SLOW_START]
+        return Outcome("unsupported", script.dialect, "\n".join(texts))
+
     if isinstance(error, Stopped):
         stop = error
     elif error.finding.code == "cannot-simulate" or (rule == RULES[0] and not script.sent):
@@ -221,7 +236,6 @@ def _outcome_of(error: Stopped | RunFailure, rule: Rule, script: Script, record:
         is_running = not script.cluster.starting and error.finding.code != "write-failed"
         stop = Stopped("failed", render(error.finding, record), is_proof=is_running)
 
-    errors = [render(each, record) for each in errors_in_logs(record.folder, finding)]
     texts = [stop.text, *errors]
     if not (stop.culprit or finding or errors):
         texts += _last_lines(record.folder / LOG_FILE)
@@ -250,8 +264,8 @@ def _outcome_of(error: Stopped | RunFailure, rule: Rule, script: Script, record:
 
 
 async def _play(rule: Rule, script: Script, is_simulated: bool) -> None:
-    script.tasks.start(_enforce_deadline(script))
     await script.start()
+    script.tasks.start(_enforce_deadline(script))
     wait_before = clock.cpu_wait()
     try:
         await rule.test(script)
@@ -269,8 +283,10 @@ async def _play(rule: Rule, script: Script, is_simulated: bool) -> None:
 
 async def _enforce_deadline(script: Script) -> None:
     """Ends a test that goes on for too long, in virtual time or in real time."""
-    real_start = clock.REAL_TIME()
-    while max(clock.now(), clock.REAL_TIME() - real_start) < DEADLINE_FACTOR * script.patience:
+    start, real_start = clock.now(), clock.REAL_TIME()
+    while (
+        max(clock.now() - start, clock.REAL_TIME() - real_start) < DEADLINE_FACTOR * script.patience
+    ):
         await asyncio.sleep(0.25)
     seconds = DEADLINE_FACTOR * script.patience
     raise Stopped("undecided", f"The test did not finish within {seconds:.0f} s.")

@@ -140,7 +140,7 @@ class Script(Peers):
             node.die()  # its `kill` would choose a moment at random
         else:
             await node.kill()
-        await self.cluster.start_node(NODE)
+        await self._start_node()
         self._may_ignore_votes = False
 
     # A peer as a candidate

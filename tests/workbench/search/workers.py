@@ -6,6 +6,7 @@ trials start at a fixed rate.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import signal
@@ -16,13 +17,14 @@ from itertools import count
 from multiprocessing import active_children, get_context
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import IO, Any, Generic, TypeVar
 
 from workbench.clock import STOP_SIGNALS
 from workbench.run.guard import Guard, guards
 
 PROC = Path("/proc")
-CORES = os.cpu_count() or 1
+# A container or `taskset` may allow fewer cores than the machine has.
+CORES = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 FORK = get_context("fork")  # starting a new interpreter would be too slow
 
 # Processes
@@ -131,6 +133,21 @@ class Throttle:
         self._admitted += 1
         self._last_admitted_at = time.monotonic()
         return True
+
+
+def reserve_core(folder: Path) -> IO[bytes] | None:
+    """Reserves a core among the processes that share `folder`. Returns None if none is free.
+
+    The reservation is a lock on the returned file, so it ends when that is closed, or when the
+    process dies.
+    """
+    file = (folder / "cores").open("wb")
+    for core in range(CORES):
+        with suppress(BlockingIOError, PermissionError):  # POSIX allows either for a held lock
+            fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, core)
+            return file
+    file.close()
+    return None
 
 
 def _has_idle_core() -> bool:
