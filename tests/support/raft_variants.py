@@ -32,6 +32,7 @@ VOTE_REPLY = 'reply = {"type": "request_vote_res"'
 OLD_VOTE = 'if request["term"] != self.term:  # ignore a vote'
 OLD_REPLY = 'if request["term"] != self.term:  # ignore a reply'
 OBSERVE_REPLY = 'self.observe_term(reply["term"])\n        '
+OBSERVE_LEADER = 'self.observe_term(request["term"])\n        success'
 OBSERVE_CANDIDATE = 'self.observe_term(request["term"])\n        granted'
 WINS = "len(self.votes) >= majority(len(self.node.node_ids))"
 STALE_LEADER = 'if request["term"] < self.term:'
@@ -52,6 +53,7 @@ COMMIT_ALONE = "self.advance_commit_index()  # in a one"
 RELAY = 'lambda res: self.respond(request_id, res["body"])'
 ON_REPLY = "partial(self.on_entries_reply, request)"
 ACCEPT = "success = self.accept_entries(request)"
+APPEND_REPLY = 'self.node.reply(msg, {"type": "append_entries_res"'
 SUCCESS = '"success": success}'
 APPEND = "if index > self.last_index:"
 ENTRIES = "self.log[next_index : next_index + MAX_ENTRIES]"
@@ -64,6 +66,7 @@ CHECK_QUORUM = {  # a leader steps down if it gets no replies
     ),
     OLD_REPLY: 'if request["term"] != self.term or self.role != "leader":  #',
 }
+REJECT = f'    return {APPEND_REPLY}, "term": request["term"], "success": False}})'
 LOCAL_READ = "return self.node.reply(msg, self.state_machine.apply(op)[1])"
 
 # By the name of a test that must fail
@@ -119,6 +122,10 @@ BUGS: dict[str, Edits] = {
     "voter-follows-the-winner": before(
         FOLLOW, 'if self.voted_for not in (None, "n1", request["leader_id"]): return False'
     ),
+    "silent-leader-is-replaced": {
+        **before(OBSERVE_LEADER, 'is_later = request["term"] > self.term'),
+        **before(APPEND_REPLY, 'if is_later: self.election_deadline = float("inf")'),
+    },
     "stale-leader-is-rejected": before(
         STALE_LEADER, 'if request["term"] < self.term: self.log += request["entries"]'
     ),
@@ -336,6 +343,74 @@ BUGS: dict[str, Edits] = {
         "self.apply_committed_entries()"
     },
     "retry-is-applied-once": {"if request_id not in self.sessions:": "if True:"},
+}
+
+IF_CANDIDATE = 'if self.role == "candidate"'
+IF_LEADER = 'if self.role == "leader"'
+# Bugs that show in only one role, or with only some values. Each has a test that must fail.
+NARROW_BUGS: dict[str, tuple[str, Edits]] = {
+    "a candidate keeps its vote in a later term": (
+        "new-vote-in-a-new-term",
+        before(OBSERVE_CANDIDATE, f'{IF_CANDIDATE}: self.term = max(self.term, request["term"])'),
+    ),
+    "a candidate returns to a rival's earlier term": (
+        "stale-candidate-is-refused",
+        before(OBSERVE_CANDIDATE, f'{IF_CANDIDATE}: self.term = min(self.term, request["term"])'),
+    ),
+    "a candidate yields, and acknowledges entries without appending them": (
+        "candidate-follows-the-winner",
+        before(FOLLOW, "if was_candidate: return True")
+        | before(STALE_LEADER, 'was_candidate = self.role == "candidate"'),
+    ),
+    "a candidate rejects the leader of a later term": (
+        "candidate-follows-the-winner",
+        before(OBSERVE_LEADER, f'{IF_CANDIDATE} and request["term"] > self.term:', REJECT),
+    ),
+    "a former candidate does not replace its leader": (
+        "silent-leader-is-replaced",
+        before(APPEND_REPLY, 'if self.voted_for == "n1": self.election_deadline = float("inf")'),
+    ),
+    "a candidate follows an earlier leader": (
+        "stale-leader-is-rejected",
+        before(STALE_LEADER, f'{IF_CANDIDATE}: self.term = request["term"]'),
+    ),
+    "a conflict is found by the request's term": (
+        "late-message-deletes-nothing",
+        {CONFLICT: CONFLICT.replace("entry", "request")},
+    ),
+    "a candidate appends a request": (
+        "follower-appends-no-request",
+        before(CLIENT, f'{IF_CANDIDATE}: self.log.append({{"term": self.term, "op": op}})'),
+    ),
+    "a leader acknowledges an earlier leader": (
+        "stale-message-does-not-depose",
+        before(STALE_LEADER, f"{IF_LEADER}: return True"),
+    ),
+    "a leader votes for an earlier candidate": (
+        "stale-message-does-not-depose",
+        before(VOTE_REPLY, 'granted |= self.role == "leader" and request["term"] < self.term'),
+    ),
+    "a follower commits a whole message if the leader has committed more": (
+        "follower-applies-only-committed-entries",
+        {'min(request["leader_commit"], ': 'min(99 * request["leader_commit"], '},
+    ),
+    "a candidate serves a read": (
+        "follower-serves-no-read",
+        before(CLIENT, f'{IF_CANDIDATE} and op["type"] == "read": {LOCAL_READ}'),
+    ),
+    "only the leader remembers requests": (
+        "retry-is-applied-once",
+        {
+            "if request_id not in self.sessions:": "if True:",
+            **before("self.node = node", "self.seen = set()"),
+            **before(
+                'self.propose({"term"',
+                "if request_id in self.seen: return",
+                "self.seen.add(request_id)",
+                depth=3,
+            ),
+        },
+    ),
 }
 
 # By chapter, the bugs of a node that follows the tutorial

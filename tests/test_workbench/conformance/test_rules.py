@@ -8,7 +8,7 @@ import pytest
 
 from learn import simple_raft
 from learn.why import rules as why
-from support.raft_variants import BUGS, CORRECT, Edits, variant
+from support.raft_variants import BUGS, CORRECT, NARROW_BUGS, Edits, variant
 from workbench.conformance.adapter import Adapter
 from workbench.conformance.rules import RULES, Rule
 from workbench.conformance.runner import run_tests
@@ -62,12 +62,17 @@ def test_an_impossible_script_fails_a_correct_variant(tmp_path: Path) -> None:
     assert [*problems(tmp_path, CORRECT["unchanged, with a no-op"], rules).values()] == ["failed"]
 
 
-@pytest.mark.parametrize("rule", RULES, ids=[rule.name for rule in RULES])
-def test_each_test_catches_its_bug(rule: Rule, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("name", "bug"),
+    [*((rule.name, BUGS[rule.name]) for rule in RULES), *NARROW_BUGS.values()],
+    ids=[*(rule.name for rule in RULES), *NARROW_BUGS],
+)
+def test_each_test_catches_its_bug(name: str, bug: Edits, tmp_path: Path) -> None:
+    (rule,) = (rule for rule in RULES if rule.name == name)
     earlier = [each for each in RULES[: RULES.index(rule)] if each.is_prerequisite]
     # To save time, an ordinary test gets only the last one, which learns about the node.
     rules = [*(earlier if rule.is_prerequisite else earlier[-1:]), rule]
-    assert problems(tmp_path, BUGS[rule.name], rules) == {rule.name: "failed"}
+    assert problems(tmp_path, bug, rules) == {name: "failed"}
 
 
 @pytest.mark.parametrize(

@@ -166,12 +166,10 @@ class Script(Peers):
     async def request_vote(self, candidate: str, term: int, log: Log = ()) -> Sent | None:
         """Asks for the node's vote. Returns the reply, or None if it ignores the request."""
         seconds = NEVER if self._may_ignore_votes else self.patience
-        return await self._ask(candidate, self.vote_request(candidate, term, log), seconds)
-
-    def vote_request(self, candidate: str, term: int, log: Log = ()) -> Body:
         last = _end(log, self.dialect.empty_in_votes)
         body = {"type": "request_vote", "term": term, "candidate_id": candidate}
-        return body | {"last_log_index": last.at, "last_log_term": last.term}
+        body |= {"last_log_index": last.at, "last_log_term": last.term}
+        return await self._ask(candidate, body, seconds)
 
     # A peer as the leader
 
@@ -208,15 +206,20 @@ class Script(Peers):
             raise self.violation(f"Expected success=false: {because}.", reply)
         self._check(reply)
 
+    async def does_not_follow(self, leader: str, term: int) -> None:
+        """The node rejects or ignores the leader of an earlier term. Its own followers carry on."""
+        if reply := await self._ask(leader, self._append_request(leader, term), NEVER):
+            self._check(reply, f"{NODE} is in term {self.term}", success=False)
+
     async def append_entries(
         self, leader: str, term: int, prev: Log = (), entries: Log = (), commit: int = 0
     ) -> Sent | None:
         """Sends the node entries. Returns the reply, if there is one."""
         self.answers, self._may_ignore_votes = lambda append: False, True
-        body = self.append_request(leader, term, prev, entries, commit)
+        body = self._append_request(leader, term, prev, entries, commit)
         return await self._ask(leader, body, self.patience)
 
-    def append_request(
+    def _append_request(
         self, leader: str, term: int, prev: Log = (), entries: Log = (), commit: int = 0
     ) -> Body:
         empty, make_entry = self.dialect.log_start, self.dialect.make_entry

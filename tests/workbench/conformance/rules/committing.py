@@ -162,11 +162,12 @@ async def late_reply_acknowledges_nothing(n1: Script) -> None:
 async def follower_applies_only_committed_entries(n1: Script) -> None:
     """A follower applies an entry only once the leader has said that it is committed."""
     with given():
-        await n1.accepts("n2", term=100, entries=[100])
+        await n1.accepts("n2", term=100, entries=[100, 100])
+        await n1.accepts("n2", term=100, prev=[100, 100], commit=1)
         await n1.pause()
-        (value,) = await n1.accepts("n3", term=200, entries=[200], commit=1)
+        (value,) = await n1.accepts("n3", term=200, prev=[100], entries=[200], commit=2)
     await n1.elect()
-    await n1.reads(value, because="the entry of term 100 was replaced, and never committed")
+    await n1.reads(value, because="the second entry of term 100 was replaced, and never committed")
 
 
 async def does_not_commit_the_old_entry(n1: Script) -> None:
@@ -349,9 +350,12 @@ async def follower_relays_the_reply(n1: Script) -> None:
 
 @rule(4, "8")
 async def follower_serves_no_read(n1: Script) -> None:
-    """A follower does not answer a read from its own state, which may be out of date."""
+    """A follower or a candidate does not answer a read from its own state, which may be stale."""
     with given():
         await n1.accepts("n2", term=100, entries=[100], commit=1)
+    await n1.does_not_succeed(n1.read(), "n2 may have committed later writes")
+    with given():
+        await n1.campaigns()
     await n1.does_not_succeed(n1.read(), "n2 may have committed later writes")
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from workbench.conformance.peers import Stopped
 from workbench.conformance.rules.replication import give_log
 from workbench.conformance.rules.rule import rule
 from workbench.conformance.script import NEVER, Script, given
@@ -98,14 +99,29 @@ async def restart_commits_nothing(n1: Script) -> None:
 
 @rule(5, "8")
 async def retry_is_applied_once(n1: Script) -> None:
-    """A request that arrives twice, with the same client and msg_id, is applied once."""
-    await n1.elect()
+    """A request is applied once, even if its client retries it at this leader or at a later one.
+
+    A retry has the same client and msg_id. A later leader knows the original only from its log, so
+    every node must record the requests that it applies, and skip those that it has recorded.
+    """
+    await n1.elect(followers=["n2"])
     with given():
-        await n1.succeeds(first := n1.write(), because="all nodes have the entry")
-        await n1.succeeds(second := n1.write(), because="all nodes have the entry")
-    n1.send(first.client, first.body)
-    await n1.wait(lambda: len(n1.replies_to(first)) > 1, NEVER)
-    await n1.reads(second.value, because=f"the write of {first.value} was only a retry")
+        await n1.succeeds(first := n1.write(), because="two of three nodes have the entry")
+        await n1.succeeds(second := n1.write(), because="two of three nodes have the entry")
+
+    async def retry(because: str) -> None:
+        count = len(n1.replies_to(first))
+        n1.send(first.client, first.body)
+        await n1.wait(lambda: len(n1.replies_to(first)) > count, NEVER)
+        await n1.reads(second.value, because)
+
+    await retry(f"the write of {first.value} was only a retry")
+    term = n1.term
+    await n1.restart()  # like a new leader, n1 then knows only what is in its log
+    campaign = await n1.elect(voters=["n3"], followers=["n2"])
+    if campaign["n3"].body["last_log_term"] != term:
+        raise Stopped("undecided", "n1 has lost its entries in the restart.", campaign["n3"])
+    await retry(f"the write of {first.value} was only a retry, and n1's log has the original")
 
 
 @rule(5, "8")

@@ -89,10 +89,13 @@ async def equal_log_gets_the_vote(n1: Script) -> None:
 
 @rule(2, "5.2")
 async def new_vote_in_a_new_term(n1: Script) -> None:
-    """A later term clears voted_for."""
+    """A later term clears voted_for, even a candidate's vote for itself."""
     with given():
         await n1.votes_for("n2", term=100)
     await n1.votes_for("n3", term=200, because="n1 has not voted in term 200")
+    with given():
+        await n1.campaigns()
+    await n1.votes_for("n2", term=300, because="n1 has not voted in term 300")
 
 
 @rule(2, "5.2")
@@ -125,6 +128,9 @@ async def stale_candidate_is_refused(n1: Script) -> None:
     with given():
         await n1.votes_for("n2", term=200)
     await n1.refuses("n2", term=100, because="n1 is in term 200")
+    with given():
+        await n1.campaigns()
+    await n1.refuses("n3", term=200, because=f"n1 is a candidate in term {n1.term}")
 
 
 @rule(2, "5.1")

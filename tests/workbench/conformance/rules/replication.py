@@ -113,10 +113,15 @@ async def follower_appends(n1: Script) -> None:
 
 @rule(3, "5.2")
 async def candidate_follows_the_winner(n1: Script) -> None:
-    """A candidate accepts the leader of its own term."""
-    with given():
-        await n1.campaigns()
-    await n1.accepts("n2", term=n1.term, because=f"n2 has won the election of term {n1.term}")
+    """A candidate accepts the leader of its own term or of a later one, and appends its entries."""
+    log: list[int] = []
+    for step in 0, 100:
+        with given():
+            await n1.campaigns()
+        term = n1.term + step
+        await n1.accepts("n2", term, log, entries=[term], because=f"n2 has won term {term}")
+        log.append(term)
+        await n1.accepts("n2", term, prev=log, because="n1 has acknowledged that entry")
 
 
 @rule(3, "5.2", nodes=5)
@@ -127,13 +132,26 @@ async def voter_follows_the_winner(n1: Script) -> None:
     await n1.accepts("n2", term=100, because="n2 has won term 100 without n1's vote")
 
 
+@rule(3, "5.2")
+async def silent_leader_is_replaced(n1: Script) -> None:
+    """A follower starts an election once its leader falls silent.
+
+    The election timer must run after every append_entries, also if that has raised the node's term
+    or ended its campaign.
+    """
+    for step in 100, 0:
+        await n1.append_entries("n2", term=n1.term + step)
+        await n1.campaigns()
+
+
 @rule(3, "5.1")
 async def stale_leader_is_rejected(n1: Script) -> None:
-    """An append_entries of an earlier term is rejected, and the reply has the current term."""
+    """A follower or a candidate rejects an earlier term's leader, and replies with its own term."""
     with given():
         await n1.accepts("n2", term=200)
     await n1.rejects("n3", term=100, entries=[100], because="n1 is in term 200")
     await n1.has_log([], because="n1 has rejected the only entry that it was sent")
+    await n1.does_not_follow("n2", term=200)  # by now, n1 is a candidate
 
 
 @rule(3, "5.3")
@@ -173,6 +191,17 @@ async def heartbeat_is_checked(n1: Script) -> None:
     await n1.rejects("n3", term=300, prev=[150], because="n1's entry has term 100")
 
 
+@rule(3, "5.3")
+async def resent_entries_are_not_appended_again(n1: Script) -> None:
+    """A follower appends only those entries of a message that it does not have yet."""
+    with given():
+        await n1.accepts("n2", term=100, entries=[100, 100])
+    await n1.accepts("n2", term=100, entries=[100, 100], because="n1 has these entries")
+    await n1.rejects("n2", term=100, prev=[100, 100, 100], because="n1 got the same two twice")
+    await n1.accepts("n2", term=100, prev=[100], entries=[100, 100], because="n1 has the first")
+    await n1.has_log([100, 100, 100], because="n2 has sent only three different entries")
+
+
 @rule(3, "5.3", nodes=7)  # of five nodes, too few would vote for n4
 async def conflict_truncates(n1: Script) -> None:
     """If a new entry has another term than the follower's at its index, the follower deletes that
@@ -199,17 +228,6 @@ async def any_conflict_truncates(n1: Script) -> None:
     await n1.has_log([100, 100, 300], because=because)
 
 
-@rule(3, "5.3")
-async def resent_entries_are_not_appended_again(n1: Script) -> None:
-    """A follower appends only those entries of a message that it does not have yet."""
-    with given():
-        await n1.accepts("n2", term=100, entries=[100, 100])
-    await n1.accepts("n2", term=100, entries=[100, 100], because="n1 has these entries")
-    await n1.rejects("n2", term=100, prev=[100, 100, 100], because="n1 got the same two twice")
-    await n1.accepts("n2", term=100, prev=[100], entries=[100, 100], because="n1 has the first")
-    await n1.has_log([100, 100, 100], because="n2 has sent only three different entries")
-
-
 @rule(3, "5.3", nodes=5)
 async def rejection_keeps_earlier_entries(n1: Script) -> None:
     """A mismatch at prev_log_index says nothing about the entries before it, so they stay."""
@@ -223,13 +241,14 @@ async def rejection_keeps_earlier_entries(n1: Script) -> None:
 async def late_message_deletes_nothing(n1: Script) -> None:
     """Only a conflict deletes entries. A late or repeated append_entries changes nothing.
 
-    The follower has acknowledged the later entries, so the leader may have committed them.
+    The follower has acknowledged the later entries, so the leader may have committed them. Two
+    entries conflict if their own terms differ, whatever the term of the request.
     """
     with given():
-        await n1.accepts("n2", term=100, entries=[100, 100, 100])
-    await n1.accepts("n2", term=100, prev=[100], entries=[100], because="n1 has these entries")
-    await n1.accepts("n2", term=100, prev=[100], because="n1 has the previous entry")
-    await n1.has_log([100, 100, 100], because="the late messages conflict with no entry")
+        await n1.accepts("n2", term=200, entries=[100, 100, 200, 200])
+    await n1.accepts("n2", term=200, prev=[100], entries=[100, 200], because="n1 has these entries")
+    await n1.accepts("n2", term=200, prev=[100], because="n1 has the previous entry")
+    await n1.has_log([100, 100, 200, 200], because="the late messages conflict with no entry")
 
 
 @rule(3, "5.3", nodes=5)
@@ -265,8 +284,9 @@ async def follower_appends_no_request(n1: Script) -> None:
     with given():
         await n1.accepts("n2", term=100)
         await n1.accepts("n2", term=100, entries=[100])
-    n1.write()
-    await n1.has_log([100], because="n1 has never been the leader, and n2 has sent it one entry")
+    for _ in range(2):  # the second time, n1 is a candidate
+        n1.write()
+        await n1.has_log([100], because="n1 has never been the leader, and n2 has sent one entry")
 
 
 @rule(3, "5.2", nodes=5)
@@ -545,13 +565,12 @@ async def late_refusal_wins_no_term(n1: Script) -> None:
 
 @rule(3, "5.1")
 async def stale_message_does_not_depose(n1: Script) -> None:
-    """A request from an earlier term changes nothing, so a leader goes on leading."""
+    """A leader rejects a request from an earlier term, and goes on leading."""
     with given():
         await n1.votes_for("n3", term=100)
     await n1.elect(voters=["n2"])
-    n1.send("n3", n1.vote_request("n3", term=100))
-    n1.send("n3", n1.append_request("n3", term=100))
-    await n1.pause()
+    await n1.withholds_vote("n3", term=100, because=f"n1 is in term {n1.term}")
+    await n1.does_not_follow("n3", term=100)
     await n1.replicates(n1.write(), "n2")
 
 
