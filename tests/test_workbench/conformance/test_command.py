@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from base64 import b64encode
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +26,7 @@ from support.raft_variants import (
 from support.terminal import maelstrom, runnable
 from workbench.conformance import runner
 from workbench.conformance.adapter import Adapter
-from workbench.conformance.dialect import Dialect
+from workbench.conformance.dialect import Dialect, values_in
 from workbench.conformance.rules import RULES
 from workbench.model.options import Options
 from workbench.search import workers
@@ -186,6 +187,27 @@ def test_other_messages_get_one_explanation(program: Any, text: str, tmp_path: P
     status, out = conformance(tmp_path, program, "--simulate")
     assert status == 255 and " ".join(out.split()).count(text) == 1, out
     assert "failure" not in out and "--adapter FILE" in out
+
+
+@pytest.mark.parametrize("name", ["pre_vote", "PreVoteRequest", "poll"])
+def test_pre_vote_is_refused_even_if_it_is_listed_as_harmless(name: str, tmp_path: Path) -> None:
+    (tmp_path / "mine.py").write_text(f"HARMLESS = [{name!r}]")
+    polls = {
+        "self.become_candidate()": (
+            f"self.reset_election_timer(); self.node.brpc({{'type': {name!r}}}, id)"
+        )
+    }
+    for adapter in "", "--adapter mine.py":
+        status, out = conformance(tmp_path, polls, f"--simulate {adapter}")
+        assert status == 255 and "do not support Pre-Vote" in " ".join(out.split()), out
+    assert "HARMLESS" not in out
+
+
+@pytest.mark.parametrize("command", ["9001", "w 1 9001", "set key 1 9001", '{"value": 9001}'])
+def test_a_value_is_found_in_base64_of_any_length(command: str) -> None:
+    encoded = b64encode(command.encode()).decode()
+    for text in encoded, encoded.rstrip("="):
+        assert values_in({"op": text, "id": b64encode(b"request").decode()}) == [9001]
 
 
 def test_a_program_that_exits_gets_one_explanation(tmp_path: Path) -> None:

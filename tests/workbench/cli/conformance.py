@@ -36,7 +36,7 @@ passed to the node.
 """
 DEFAULT_CHAPTER = 4  # the tutorial's last
 WIDTH = 100  # characters
-TUTORIAL_BUG = "The tutorial's own code has this bug too."
+TUTORIAL_FAILS = "The tutorial's own code fails this test too."
 ADAPTERS = """\
 The tests need a Raft without Pre-Vote, and these messages ([fields in brackets] may be absent):
 {messages}
@@ -196,7 +196,7 @@ def _counts(rules: Sequence[Rule], outcomes: Outcomes) -> Iterator[str]:
 def _summary(rule: Rule, outcome: Outcome) -> str:
     if outcome.result != "failed":
         return f"{rule.name} ({outcome.result})"
-    return f"{rule.name}. {TUTORIAL_BUG}" if rule.is_tutorial_bug else rule.name
+    return f"{rule.name}. {TUTORIAL_FAILS}" if rule.tutorial_fails else rule.name
 
 
 def _details(rule: Rule, outcome: Outcome, options: Options, adapter: Adapter) -> Iterator[str]:
@@ -206,7 +206,7 @@ def _details(rule: Rule, outcome: Outcome, options: Options, adapter: Adapter) -
     yield outcome.transcript
     yield outcome.text
     if outcome.result == "failed":
-        yield fill(" ".join([*hints, *[TUTORIAL_BUG] * rule.is_tutorial_bug]), WIDTH)
+        yield fill(" ".join([*hints, *[TUTORIAL_FAILS] * rule.tutorial_fails]), WIDTH)
     command = [launcher(), "conformance", "--bin", shown_path(options.bin), "--test", rule.name]
     command += ["--adapter", str(adapter.path)] if adapter.path else []
     command += ["--simulate", "--seed", str(options.seed)] if options.simulate else []

@@ -100,9 +100,9 @@ def as_from_n2(data: Any) -> Any:
 def values_in(data: Any) -> list[int]:
     """Returns the clients' values in an entry or a message, even inside JSON text or Base64."""
     text = json.dumps(data)
-    for word in re.findall(r"[A-Za-z0-9+/]{16,}={0,2}", text):
+    for word in re.findall(r"[A-Za-z0-9+/]{6,}", text):  # four digits take six characters
         with suppress(ValueError):
-            text += b64decode(word).decode()
+            text += " " + b64decode(f"{word}==").decode(errors="replace")
     numbers = map(int, re.findall(r"(?<![\w.-])(\d{4})(?:\.0)?(?![\w.-])", text))
     return [number for number in numbers if FIRST_VALUE <= number < FIRST_VALUE + MAX_CLIENTS]
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, Literal, NamedTuple, TypeVar
 
-from workbench.checkers.raft.parser import is_pre_vote_field
+from workbench.checkers.raft.parser import is_pre_vote_field, is_pre_vote_type
 from workbench.clock import now, now_ns
 from workbench.conformance.adapter import ALL_FIELDS, FIELDS, Adapter
 from workbench.conformance.dialect import MAX_CLIENTS, Dialect, Position, values_in
@@ -31,6 +31,7 @@ MAX_LOG_BYTES = 4_000_000  # of the node's stderr
 MAX_RATE = 2_000  # messages per second
 POLL_SECONDS = 0.02
 REPLY_DELAY = 0.005  # seconds; keeps a leader that sends again after each reply from spinning
+NO_PRE_VOTE = f"The tests do not support Pre-Vote. If {NODE} uses it, turn it off for them."
 JSON_TYPES = {int: "an integer", str: "a string", bool: "a boolean", list: "a list"}
 
 # Why an attempt did not pass:
@@ -230,8 +231,8 @@ class Peers:
         """Translates and checks a message to a peer."""
         body = sent.body = self.adapter.from_node(sent.own_body)
         name = str(body.get("type"))
-        if any(value and is_pre_vote_field(field) for field, value in body.items()):
-            raise refusal("The tests do not support Pre-Vote. Turn it off for them.", sent)
+        if is_pre_vote_type(name) or any(body[it] and is_pre_vote_field(it) for it in body):
+            raise refusal(NO_PRE_VOTE, sent)
         if name not in FIELDS:
             # A node may forward a client's request in any form.
             if not (body.get("in_reply_to") or self.requests or name in self.adapter.harmless):
@@ -250,7 +251,8 @@ class Peers:
         name = json.dumps(sent.body.get("type"))
         return refusal(
             f"The tutorial has no message of type {name}. If it has one for the same purpose, put "
-            f"that in an adapter's NAMES. If Raft works without it, put {name} in HARMLESS.",
+            f"that in an adapter's NAMES. If {NODE} needs no reply to it, put {name} in HARMLESS. "
+            f"{NO_PRE_VOTE}",
             sent,
         )
 

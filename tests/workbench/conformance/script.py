@@ -252,9 +252,9 @@ class Script(Peers):
             raise refusal(f"{NODE} has no handler for {self.adapter.name(name)}.", reply)
         if reply.body.get("type") != "error":
             names = f'NAMES = {{"{name}_res": {json.dumps(reply.own_body.get("type"))}}}'
-            raise refusal(f"The tutorial's reply is a {name}_res. An adapter needs {names}", reply)
+            raise refusal(f"The tutorial calls this {name}_res. An adapter needs {names}", reply)
         if "term" in reply.body:
-            raise refusal(f"Have an adapter's from_node turn this into a {name}_res.", reply)
+            raise refusal(f"Have an adapter's from_node turn this into {name}_res.", reply)
         raise Stopped("failed", f"Expected {name}_res, and not an error.", reply)
 
     async def _reply_to(self, peer: str, msg_id: int, seconds: float) -> Sent | None:

@@ -171,6 +171,10 @@ def is_pre_vote_field(name: str) -> bool:
     return _standard_name(name) == "pre_vote"
 
 
+def is_pre_vote_type(name: str) -> bool:
+    return bool(PRE_VOTE_TYPE.search(_squash(name)))
+
+
 def _squash(name: str) -> str:
     return re.sub("[^a-z0-9]", "", name.lower())
 

@@ -376,7 +376,7 @@ async def isolated_leader_serves_no_read(n1: Script) -> None:
     await n1.does_not_succeed(read, "n3, n4 and n5 may have elected another leader before the read")
 
 
-@rule(4, "5.3", nodes=1, tutorial_bug=True)
+@rule(4, "5.3", nodes=1, tutorial_fails=True)
 async def cluster_of_one_serves(n1: Script) -> None:
     """A node that is alone is a majority, so it elects itself and commits without any reply.
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 
 from workbench.conformance.dialect import MIN_TIMEOUT
-from workbench.conformance.peers import Stopped, refusal
+from workbench.conformance.peers import NO_PRE_VOTE, Stopped, refusal
 from workbench.conformance.rules.rule import rule
 from workbench.conformance.script import Script, given
 
@@ -18,7 +18,11 @@ async def follower_campaigns(n1: Script) -> None:
     """A follower that hears from no leader starts a new term, and asks every peer for its vote."""
     try:
         await n1.campaigns()
-    except Stopped:  # is it a Raft at all?
+    except Stopped:  # is it a Raft at all, and one without Pre-Vote?
+        others = [sent for sent in n1.sent if str(sent.body.get("type")) in n1.adapter.harmless]
+        if others and not n1.term:
+            text = f"No peer replies to that, and n1 starts no election. {NO_PRE_VOTE}"
+            raise refusal(text, others[-1]) from None
         if not (n1.sent or await n1.request_vote("n2", term=100)):
             raise refusal(
                 "n1 starts no election, and no handler replies to request_vote."

@@ -237,7 +237,7 @@ async def rejection_keeps_earlier_entries(n1: Script) -> None:
     await n1.accepts("n3", term=200, prev=[100], because="n1 has accepted that first entry")
 
 
-@rule(3, "5.3", tutorial_bug=True)
+@rule(3, "5.3", tutorial_fails=True)
 async def late_message_deletes_nothing(n1: Script) -> None:
     """Only a conflict deletes entries. A late or repeated append_entries changes nothing.
 
@@ -386,7 +386,7 @@ async def later_last_term_gets_the_vote(n1: Script) -> None:
     await n1.votes_for("n3", term=300, log=[100, 200], because="n1's log ends in term 100")
 
 
-@rule(3, "5.2", tutorial_bug=True)
+@rule(3, "5.2", tutorial_fails=True)
 async def hopeless_candidate_does_not_reset_the_timer(n1: Script) -> None:
     """A candidate that is refused does not reset the election timer, even with a later term.
 
@@ -416,7 +416,7 @@ async def leader_sends_heartbeats(n1: Script) -> None:
     await n1.never(lambda: filter(None, [n1.unexpected_campaign()]), "request_vote", "n1 leads")
 
 
-@rule(3, "5.2", tutorial_bug=True)
+@rule(3, "5.2", tutorial_fails=True)
 async def heartbeats_while_one_is_behind(n1: Script) -> None:
     """While a leader resends entries to one follower, the others still get heartbeats.
 
@@ -495,7 +495,7 @@ async def next_index_advances(n1: Script) -> None:
             return
 
 
-@rule(3, "5.3", tutorial_bug=True)
+@rule(3, "5.3", tutorial_fails=True)
 async def next_index_stays_in_range(n1: Script) -> None:
     """Several rejections of the same entries move next_index back once, not once for each.
 

@@ -21,7 +21,7 @@ class Rule(NamedTuple):
     # The other tests of this chapter and the later ones run only if this one passes. They rely on
     # its rule, or on what it learns about the node.
     is_prerequisite: bool
-    is_tutorial_bug: bool  # whether the tutorial's own code breaks the rule
+    tutorial_fails: bool  # whether the tutorial's own code fails the test
 
     @property
     def name(self) -> str:
@@ -41,12 +41,12 @@ def rule(
     section: str,
     nodes: int = 3,
     prerequisite: bool = False,
-    tutorial_bug: bool = False,
+    tutorial_fails: bool = False,
 ) -> Callable[[Test], Test]:
     """Adds a test to DEFINED."""
 
     def add(test: Test) -> Test:
-        DEFINED.append(Rule(test, chapter, section, nodes, prerequisite, tutorial_bug))
+        DEFINED.append(Rule(test, chapter, section, nodes, prerequisite, tutorial_fails))
         return test
 
     return add
