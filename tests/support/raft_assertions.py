@@ -26,6 +26,8 @@ def require(condition: bool, violation: str) -> None:
 class Assertions(Raft):
     """Exits if a peer's message contradicts what this node has seen since it started."""
 
+    appends_no_op = False  # if so, every leader starts its term with one
+
     def __init__(self, node: Node) -> None:
         super().__init__(node)
         self.leaders: dict[int, str] = {}  # by term
@@ -63,6 +65,9 @@ class Assertions(Raft):
         terms |= {index: entry["term"] for index, entry in entries.items()}
         require(sorted(terms.values()) == [*terms.values()], "the terms in a log fall")
         require(max(terms.values(), default=0) <= term, "a leader has an entry of a later term")
+        for index, entry in entries.items():
+            is_first = entry["term"] != terms.get(index - 1)
+            require((not entry["op"]) == (is_first and self.appends_no_op), "a misplaced no-op")
         for index in terms:
             if term >= self.term and index <= self.commit_index:
                 require(terms[index] == self.log[index]["term"], "a leader lacks a committed entry")

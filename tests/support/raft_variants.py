@@ -438,7 +438,9 @@ ASSERTIONS = {
     )
 }
 APPEND_NO_OP = 'self.log.append({"term": self.term, "op": {}, "request_id": ""})'
-NO_OP = before("self.send_heartbeats()\n\n    # Chapter 3", APPEND_NO_OP)
+HAS_NO_OP = before("self.term = 0", "self.appends_no_op = True")
+NO_OP = HAS_NO_OP | before("self.send_heartbeats()\n\n    # Chapter 3", APPEND_NO_OP)
+SKIPPED_NO_OP = HAS_NO_OP | before('self.set_role("leader")', APPEND_NO_OP)
 SHORT_TIMEOUTS = {
     "ELECTION_TIMEOUT = 2.0": "ELECTION_TIMEOUT = 0.15",
     "HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 0.05",
@@ -525,6 +527,6 @@ CORRECT: dict[str, Edits] = {
     for name, edits in {
         **DESIGNS,
         **{f"{name}, with a no-op": edits | NO_OP for name, edits in DESIGNS.items()},
-        "a no-op, which the first message skips": before('self.set_role("leader")', APPEND_NO_OP),
+        "a no-op, which the first message skips": SKIPPED_NO_OP,
     }.items()
 }

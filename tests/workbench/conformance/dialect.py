@@ -47,6 +47,7 @@ class Dialect:
     empty_in_appends: Position | None = None
     starts_with_own_term: bool = False  # whether that is its prev_log_term at the start of the log
     samples: list[Sample] = field(default_factory=list)  # of the first writes, in order
+    no_op: Sample | None = None  # the entry with which it starts a term, if it has one
     # By a kind of message and one of its fields, a message in which the node sent that field
     examples: dict[tuple[str, str], Body] = field(default_factory=dict)
 
@@ -64,14 +65,14 @@ class Dialect:
         if not (self.empty_in_appends or is_no_op):
             self.empty_in_appends, self.starts_with_own_term = previous, previous.term == term
 
-    def make_entry(self, number: int, term: int, index: int) -> Any:
-        """Returns the entry of the nth write (from 0), as if it had this term and index."""
-        sample = self.samples[number]
+    def make_entry(self, sample: Sample, term: int, index: int) -> Any:
+        """Returns a sample's entry, as if it had this term and index."""
         entry = deepcopy(sample.entry)
-        for path in self._paths_of("term"):
-            _at(entry, path[:-1])[path[-1]] = term
-        for path in self._paths_of("at"):
-            _at(entry, path[:-1])[path[-1]] += index - sample.at
+        for path, number in _integers(sample.entry):
+            if path in self._paths_of("term"):
+                _at(entry, path[:-1])[path[-1]] = term
+            elif path in self._paths_of("at"):
+                _at(entry, path[:-1])[path[-1]] = number + index - sample.at
         return as_from_n2(entry)
 
     def term_of(self, entry: Any) -> int | None:

@@ -2,6 +2,7 @@
 
 A step such as `await n1.refuses("n3", term=100)` sends the node what it needs to, and fails the
 test unless the node does what the step's name says. A log is a list of its entries' terms.
+A peer's entries are writes, except that each term starts with a no-op if the node's terms do.
 """
 
 from __future__ import annotations
@@ -75,7 +76,7 @@ class Script(Peers):
         self.relies_on_timing = False  # from then on, no message proves a bug
         self.term = 0  # the latest that the script has sent, or has waited for
         self._may_ignore_votes = False  # as a node may while it has a leader (section 6)
-        self._entry_numbers: dict[Position, int] = {}  # which sample each entry is made from
+        self._values: dict[Position, int] = {}  # what each of the peers' entries writes
         self._first_request = len(dialect.samples)  # the clients before it made those samples
 
     # Waiting
@@ -181,15 +182,14 @@ class Script(Peers):
         entries: Log = (),
         commit: int = 0,
         because: str = "",
-    ) -> list[int]:
-        """The node accepts `entries` after the log `prev`. Returns the values that they write."""
+    ) -> None:
+        """The node accepts `entries` after the log `prev`."""
         reply = await self.append_entries(leader, term, prev, entries, commit)
         self._check(reply, because, success=True)
         log = [*prev, *entries]
         if commit:  # a majority must have those entries
             self.logs.update({peer: log[:commit] for peer in self.peers})
         self.logs[leader] = log
-        return [FIRST_VALUE + number for number in self._numbers(prev, entries)]
 
     async def rejects(
         self,
@@ -222,25 +222,30 @@ class Script(Peers):
     def _append_request(
         self, leader: str, term: int, prev: Log = (), entries: Log = (), commit: int = 0
     ) -> Body:
-        empty, make_entry = self.dialect.log_start, self.dialect.make_entry
+        empty, log = self.dialect.log_start, [*prev, *entries]
         if self.dialect.starts_with_own_term:
             empty = empty._replace(term=term)
-        indexes = range(len(prev) + 1, len(prev) + len(entries) + 1)
+        indexes = range(len(prev) + 1, len(log) + 1)
         return {
             "type": "append_entries",
             "term": term,
             "leader_id": leader,
             "prev_log_index": _end(prev, empty).at,
             "prev_log_term": _end(prev, empty).term,
-            "entries": [*map(make_entry, self._numbers(prev, entries), entries, indexes)],
+            "entries": [self._last_entry_of(log[:index]) for index in indexes],
             "leader_commit": empty.at + commit,
         }
 
-    def _numbers(self, prev: Log, entries: Log) -> list[int]:
-        """Chooses a write for each entry: the same one for the same term and index."""
-        numbers = self._entry_numbers
-        positions = (Position(term, at) for at, term in enumerate(entries, len(prev) + 1))
-        return [numbers.setdefault(position, len(numbers)) for position in positions]
+    def _last_entry_of(self, log: Log) -> Any:
+        """Makes a write, or a no-op if the entry starts a term and the node would put one there."""
+        dialect, term = self.dialect, log[-1]
+        no_op = dialect.no_op if log.count(term) == 1 else None
+        sample = no_op or dialect.samples[self.last_value_of(log) - FIRST_VALUE]
+        return dialect.make_entry(sample, term, len(log))
+
+    def last_value_of(self, log: Log) -> int:
+        """Returns what a peer's last entry writes. It must not be the first one of its term."""
+        return self._values.setdefault(Position(log[-1], len(log)), FIRST_VALUE + len(self._values))
 
     async def _ask(self, peer: str, body: Body, seconds: float) -> Sent | None:
         self.term, name = max(self.term, body["term"]), body["type"]
@@ -483,6 +488,10 @@ class Script(Peers):
             samples.append(Sample(entry, self.term, index))
         self.dialect.samples = samples
         self._check_entries(append, entry)
+        first = next(each.body["entries"][0] for each in self.accepted if each.last_index > 0)
+        is_extra = (samples[0].at, samples[-1].at) == (2, SAMPLE_COUNT + 1)
+        if is_extra and self.dialect.term_of(first) == self.term:
+            self.dialect.no_op = Sample(first, self.term, 1)
 
     def _check_entries(self, append: Append, entry: Any) -> None:
         """Checks that the tests can make entries like this one, and know how they are numbered."""

@@ -158,16 +158,22 @@ async def late_reply_acknowledges_nothing(n1: Script) -> None:
     await n1.does_not_succeed(write, f"n2 acknowledged the entries of term {first_term}, not this")
 
 
+async def serves_the_committed_write(n1: Script) -> None:
+    """n1 becomes leader, and a read returns the last write with which n3 has replaced n2's."""
+    value = n1.last_value_of(n1.logs["n3"])
+    await n1.elect()
+    await n1.reads(value, because=f"n3 committed the write of {value}, and not the one it replaced")
+
+
 @rule(4, "5.3", nodes=5)
 async def follower_applies_only_committed_entries(n1: Script) -> None:
     """A follower applies an entry only once the leader has said that it is committed."""
     with given():
-        await n1.accepts("n2", term=100, entries=[100, 100])
-        await n1.accepts("n2", term=100, prev=[100, 100], commit=1)
+        await n1.accepts("n2", term=100, entries=[100, 100, 100])
+        await n1.accepts("n2", term=100, prev=[100, 100, 100], commit=1)
         await n1.pause()
-        (value,) = await n1.accepts("n3", term=200, prev=[100], entries=[200], commit=2)
-    await n1.elect()
-    await n1.reads(value, because="the second entry of term 100 was replaced, and never committed")
+        await n1.accepts("n3", term=200, prev=[100], entries=[200, 200], commit=3)
+    await serves_the_committed_write(n1)
 
 
 async def does_not_commit_the_old_entry(n1: Script) -> None:
@@ -218,9 +224,11 @@ async def new_entry_does_not_commit_an_old_one(n1: Script) -> None:
 async def new_leader_applies_old_entries(n1: Script) -> None:
     """A new leader applies the entries of earlier leaders before it serves a read."""
     with given():
-        (value,) = await n1.accepts("n2", term=100, entries=[100])
+        await n1.accepts("n2", term=100, entries=[100, 100])
+    n1.logs["n3"] = [100]
     await n1.elect(followers=[])
-    n1.answers = lambda append: append.dest == "n3"  # n3 lacks the entry
+    n1.answers = lambda append: append.dest == "n3"
+    value = n1.last_value_of([100, 100])
     await n1.reads(value, because="n2 may have committed that write, and replied to its client")
 
 
@@ -241,14 +249,13 @@ async def old_entries_do_not_block_new_ones(n1: Script) -> None:
 async def rejected_message_commits_nothing(n1: Script) -> None:
     """A follower uses leader_commit only if it accepts the message, even in a heartbeat."""
     with given():
-        await n1.accepts("n2", term=100, entries=[100])
+        await n1.accepts("n2", term=100, entries=[100, 100])
         for entries in [], [200]:
-            because = "n1's entry has term 100"
-            await n1.rejects("n3", 200, prev=[200], entries=entries, commit=1, because=because)
+            because = "n1's entries have term 100"
+            await n1.rejects("n3", 200, prev=[200, 200], entries=entries, commit=2, because=because)
         await n1.pause()
-        (value,) = await n1.accepts("n3", term=200, entries=[200], commit=1)
-    await n1.elect()
-    await n1.reads(value, because=f"n3 committed the write of {value}, and not the one it replaced")
+        await n1.accepts("n3", term=200, entries=[200, 200], commit=2)
+    await serves_the_committed_write(n1)
 
 
 @rule(4, "5.3", nodes=5)
@@ -260,23 +267,24 @@ async def follower_commits_only_what_matches(n1: Script) -> None:
     is safe only while a follower deletes all that follows each message.
     """
     with given():
-        await n1.accepts("n2", term=100, entries=[100, 100])
-        await n1.accepts("n3", term=200, prev=[100], commit=2)
+        await n1.accepts("n2", term=100, entries=[100, 100, 100])
+        await n1.accepts("n3", term=200, prev=[100], commit=3)
         await n1.pause()
-        (value,) = await n1.accepts("n3", term=200, prev=[100], entries=[200], commit=2)
-    await n1.elect()
-    await n1.reads(value, because=f"n3 committed the write of {value}, and not the one it replaced")
+        await n1.accepts("n3", term=200, prev=[100], entries=[200, 200], commit=3)
+    await serves_the_committed_write(n1)
 
 
 @rule(4, "8", nodes=5)
 async def replaced_write_does_not_succeed(n1: Script) -> None:
     """If another leader's entry replaces a write, its client gets no write_ok."""
     await n1.elect()
-    await n1.passes_on(write := n1.write(reaching=[]))
+    writes = [n1.write(reaching=[]) for _ in range(2)]  # a no-op may replace the first
+    await n1.passes_on(writes[0])
     log = await n1.cut_off(*n1.peers)
     with given():
-        await n1.accepts("n2", term=100, prev=log, entries=[100, 100], commit=len(log) + 2)
-    await n1.does_not_succeed(write, "n2's entries have replaced it")
+        await n1.accepts("n2", term=100, prev=log, entries=[100, 100, 100], commit=len(log) + 3)
+    for write in writes:
+        await n1.does_not_succeed(write, "n2's entries have replaced it")
 
 
 @rule(4, "8", nodes=5)

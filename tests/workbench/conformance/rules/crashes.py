@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from workbench.conformance.peers import Stopped
+from workbench.conformance.rules.committing import serves_the_committed_write
 from workbench.conformance.rules.replication import give_log
 from workbench.conformance.rules.rule import rule
 from workbench.conformance.script import NEVER, Script, given
@@ -90,11 +91,10 @@ async def leaders_entries_survive(n1: Script) -> None:
 async def restart_commits_nothing(n1: Script) -> None:
     """A saved entry may not be committed, so a node does not apply its log when it restarts."""
     with given():
-        await n1.accepts("n2", term=100, entries=[100])
+        await n1.accepts("n2", term=100, entries=[100, 100])
         await n1.restart()
-        (value,) = await n1.accepts("n3", term=200, entries=[200], commit=1)
-    await n1.elect()
-    await n1.reads(value, because="the entry of term 100 was replaced, and never committed")
+        await n1.accepts("n3", term=200, entries=[200, 200], commit=2)
+    await serves_the_committed_write(n1)
 
 
 @rule(5, "8")
