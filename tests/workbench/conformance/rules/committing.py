@@ -225,9 +225,8 @@ async def new_leader_applies_old_entries(n1: Script) -> None:
     """A new leader applies the entries of earlier leaders before it serves a read."""
     with given():
         await n1.accepts("n2", term=100, entries=[100, 100])
-    n1.logs["n3"] = [100]
     await n1.elect(followers=[])
-    n1.answers = lambda append: append.dest == "n3"
+    n1.answers = lambda append: append.dest == "n3"  # n3 lacks the entries
     value = n1.last_value_of([100, 100])
     await n1.reads(value, because="n2 may have committed that write, and replied to its client")
 
