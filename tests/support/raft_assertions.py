@@ -34,6 +34,8 @@ class Assertions(Raft):
         self.ballots = defaultdict[int, dict[str, str]](dict)  # by term and voter: the candidate
         self.entries: dict[tuple[int, int], Entry] = {}  # by index and term
         self.lacking = defaultdict[int, set[str]](set)  # by a committed index: who has rejected it
+        # By term: the term and index of each entry that its leader is known to have
+        self.leader_has = defaultdict[int, set[tuple[int, int]]](set)
 
     def become_leader(self) -> None:
         self.check_leader(self.term, self.node.node_id)
@@ -51,6 +53,9 @@ class Assertions(Raft):
     def on_vote(self, request: Body, msg: Message) -> None:
         if msg["body"]["vote_granted"]:
             self.check_vote(request["term"], msg["src"], self.node.node_id)
+            if self.leaders.get(previous := request["term"] - 1) == msg["src"]:
+                end = request["last_log_term"], request["last_log_index"]
+                require(end >= max(self.leader_has[previous]), "a voter's log is more up to date")
         super().on_vote(request, msg)
 
     def accept_entries(self, request: Body) -> bool:
@@ -65,6 +70,8 @@ class Assertions(Raft):
         terms |= {index: entry["term"] for index, entry in entries.items()}
         require(sorted(terms.values()) == [*terms.values()], "the terms in a log fall")
         require(max(terms.values(), default=0) <= term, "a leader has an entry of a later term")
+        self.leader_has[term] |= {(terms[index], index) for index in terms}
+        self.leader_has[term].add((term, 1) if self.appends_no_op else (0, 0))
         for index, entry in entries.items():
             is_first = entry["term"] != terms.get(index - 1)
             require((not entry["op"]) == (is_first and self.appends_no_op), "a misplaced no-op")

@@ -446,14 +446,51 @@ SHORT_TIMEOUTS = {
     "HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 0.05",
     "TICK = 0.04": "TICK = 0.01",
 }
+OWN_IDS = {
+    "f\"{msg['src']}:{op['msg_id']}\"": 'f"{self.node.node_id}_{next(self.ids)}"',
+    **before("self.node = node", "self.ids = iter(range(10**6))"),
+}
+BASE64 = {
+    "import json\n": "import json\nfrom base64 import b64decode, encodebytes\n",
+    f'"entries": {ENTRIES}': (
+        '"entries": [[i, e["term"], encodebytes(json.dumps({**e, "term": 0}).encode()).decode()] '
+        f"for i, e in enumerate({ENTRIES}, next_index)]"
+    ),
+    **before(
+        ACCEPT,
+        'for at, (i, t, e) in enumerate(request["entries"]):',
+        '    assert i == request["prev_log_index"] + 1 + at',
+        '    request["entries"][at] = json.loads(b64decode(e)) | {"term": t}',
+    ),
+}
+WAITS_FOR_ITS_NO_OP = {
+    **HAS_NO_OP,
+    "\n\n    # Chapter 3": f"; {APPEND_NO_OP}; self.advance_commit_index()\n\n    # Chapter 3",
+    "TICK = 0.04": "TICK = 0.2",
+    **before(
+        "self.waiting[request_id] = msg\n            self.propose",
+        'if self.log[self.commit_index]["term"] < self.term: raise RPCError(11, "not ready")',
+        depth=3,
+    ),
+}
+LISTS_THE_MEMBERS = {
+    **before(
+        "self.send_heartbeats()\n\n    # Chapter 3",
+        'op = {"type": "read", "key": "members", "members": self.node.node_ids}',
+        'self.log.append({"term": self.term, "op": op, "request_id": ""})',
+    ),
+    **before(
+        ACCEPT,
+        'for entry in request["entries"]:',
+        '    assert entry["op"].get("members") in (None, self.node.node_ids)',
+    ),
+}
 DESIGNS: dict[str, Edits] = {
     "unchanged": {},
     "short timeouts": SHORT_TIMEOUTS,
     "short timeouts, and steps down without replies": SHORT_TIMEOUTS | CHECK_QUORUM,
-    "names requests by its own id and a counter": {
-        "f\"{msg['src']}:{op['msg_id']}\"": 'f"{self.node.node_id}:{next(self.ids)}"',
-        **before("self.node = node", "self.ids = iter(range(10**6))"),
-    },
+    "names requests by its own id and a counter": OWN_IDS,
+    "its own id and a counter, in Base64": OWN_IDS | BASE64,
     "handles one reply in ten 60 ms late": {
         "partial(self.on_vote, request)": "self.late(partial(self.on_vote, request))",
         ON_REPLY: f"self.late({ON_REPLY})",
@@ -508,19 +545,7 @@ DESIGNS: dict[str, Edits] = {
         RETRY: BACK_UP,
     },
     "ignores candidates while it has a leader": before(OBSERVE_CANDIDATE, "if self.leader: return"),
-    "entries are lists with an index and Base64": {
-        "import json\n": "import json\nfrom base64 import b64decode, b64encode\n",
-        f'"entries": {ENTRIES}': (
-            '"entries": [[i, e["term"], b64encode(json.dumps({**e, "term": 0}).encode()).decode()] '
-            f"for i, e in enumerate({ENTRIES}, next_index)]"
-        ),
-        **before(
-            ACCEPT,
-            'for at, (i, t, e) in enumerate(request["entries"]):',
-            '    assert i == request["prev_log_index"] + 1 + at',
-            '    request["entries"][at] = json.loads(b64decode(e)) | {"term": t}',
-        ),
-    },
+    "entries are lists with an index and Base64": BASE64,
 }
 CORRECT: dict[str, Edits] = {
     name: edits | ASSERTIONS
@@ -528,5 +553,7 @@ CORRECT: dict[str, Edits] = {
         **DESIGNS,
         **{f"{name}, with a no-op": edits | NO_OP for name, edits in DESIGNS.items()},
         "a no-op, which the first message skips": SKIPPED_NO_OP,
+        "refuses clients until its no-op is committed": WAITS_FOR_ITS_NO_OP,
+        "starts each term with a list of the members": LISTS_THE_MEMBERS,
     }.items()
 }

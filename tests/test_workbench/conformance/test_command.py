@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from base64 import b64encode
+from base64 import b64decode, b64encode, encodebytes
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +26,7 @@ from support.raft_variants import (
 from support.terminal import maelstrom, runnable
 from workbench.conformance import runner
 from workbench.conformance.adapter import Adapter
-from workbench.conformance.dialect import Dialect, values_in
+from workbench.conformance.dialect import Dialect, as_from_n2, values_in
 from workbench.conformance.rules import RULES
 from workbench.model.options import Options
 from workbench.search import workers
@@ -203,11 +203,25 @@ def test_pre_vote_is_refused_even_if_it_is_listed_as_harmless(name: str, tmp_pat
     assert "HARMLESS" not in out
 
 
+def test_advice_about_a_field_of_request_vote_warns_of_pre_vote(tmp_path: Path) -> None:
+    flag = {'"candidate_id": self': '"dry_run": True, "candidate_id": self'}
+    status, out = conformance(tmp_path, flag | BUGS["candidate-votes-for-itself"], "--simulate")
+    assert status == 255 and "do not support Pre-Vote" in " ".join(out.split()), out
+
+
 @pytest.mark.parametrize("command", ["9001", "w 1 9001", "set key 1 9001", '{"value": 9001}'])
 def test_a_value_is_found_in_base64_of_any_length(command: str) -> None:
     encoded = b64encode(command.encode()).decode()
     for text in encoded, encoded.rstrip("="):
         assert values_in({"op": text, "id": b64encode(b"request").decode()}) == [9001]
+
+
+def test_base64_may_have_line_breaks() -> None:
+    for offset in range(50, 120):
+        command = f"{' ' * offset}9001 n1".encode()
+        entry = [encodebytes(command).decode()]
+        assert values_in(entry) == [9001]
+        assert b64decode(as_from_n2(entry)[0]) == command.replace(b"n1", b"n2")
 
 
 def test_a_program_that_exits_gets_one_explanation(tmp_path: Path) -> None:
@@ -247,6 +261,7 @@ def test_a_late_init_breaks_no_rule(when: str, tmp_path: Path) -> None:
     status, out = conformance(tmp_path, late, "--simulate --chapter 5")
     assert status == 255 and out.count("did not reply to init") == 1, out
     assert "failure" not in out and "adapter" not in out
+    assert [*tmp_path.glob("store/conformance/*/node-logs/n1.log")]
 
 
 def test_a_crash_on_a_restart_fails_the_test(tmp_path: Path) -> None:

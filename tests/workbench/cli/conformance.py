@@ -170,6 +170,8 @@ def _refusal(outcome: Outcome, adapter: Adapter) -> Iterator[str]:
     yield outcome.transcript
     lines = outcome.text.splitlines()  # an indented one is a quotation
     yield "\n".join(line if line.startswith(" ") else _fill(line) for line in lines)
+    if outcome.files:
+        yield _save(outcome)
     if not adapter.path and (outcome.transcript or outcome.received):
         messages = (
             f"  {name}: {', '.join(FIELDS[name])}, [{', '.join(OPTIONAL_FIELDS[name])}]"

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-from base64 import b64decode
+from base64 import b64decode, b64encode
 from collections.abc import Iterator
-from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import reduce
@@ -18,6 +17,9 @@ from workbench.model.protocol import Body
 MIN_TIMEOUT, MAX_TIMEOUT = 0.15, 10.0  # seconds; the election timeouts that the tests allow for
 # Clients write 9001, 9002, ..., which no other field of an entry is likely to be.
 FIRST_VALUE, MAX_CLIENTS = 9001, 150
+# In JSON text. Four digits take six characters, and some encoders break their lines.
+BASE64 = re.compile(r"(?:[A-Za-z0-9+/]|\\[rn]){6,}")
+OWN_ID = re.compile(r"(?<![A-Za-z0-9\\])n1(?![A-Za-z0-9])")
 
 Path = tuple[str | int, ...]  # the keys that lead to a part of a JSON value
 
@@ -95,17 +97,28 @@ class Dialect:
 
 def as_from_n2(data: Any) -> Any:
     """Returns a copy of what n1 made, without any id of its own that it may use again."""
-    return json.loads(re.sub(r"\bn1\b", "n2", json.dumps(data)))
+
+    def in_base64(word: re.Match[str]) -> str:
+        text, count = OWN_ID.subn("n2", _decode(word[0]))
+        return b64encode(text.encode("latin-1")).decode().rstrip("=") if count else word[0]
+
+    return json.loads(OWN_ID.sub("n2", BASE64.sub(in_base64, json.dumps(data))))
 
 
 def values_in(data: Any) -> list[int]:
     """Returns the clients' values in an entry or a message, even inside JSON text or Base64."""
     text = json.dumps(data)
-    for word in re.findall(r"[A-Za-z0-9+/]{6,}", text):  # four digits take six characters
-        with suppress(ValueError):
-            text += " " + b64decode(f"{word}==").decode(errors="replace")
-    numbers = map(int, re.findall(r"(?<![\w.-])(\d{4})(?:\.0)?(?![\w.-])", text))
+    text = " ".join([text, *map(_decode, BASE64.findall(text))])
+    numbers = map(int, re.findall(r"(?<![\w.-])(\d{4})(?:\.0)?(?![\w.-])", text, re.ASCII))
     return [number for number in numbers if FIRST_VALUE <= number < FIRST_VALUE + MAX_CLIENTS]
+
+
+def _decode(word: str) -> str:
+    """Returns a character for each byte of a match of BASE64, or none if it is not Base64."""
+    try:
+        return b64decode(re.sub(r"\\.", "", word) + "==").decode("latin-1")
+    except ValueError:
+        return ""
 
 
 def _integers(value: Any, path: Path = ()) -> Iterator[tuple[Path, int]]:

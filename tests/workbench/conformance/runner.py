@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple
 from workbench import clock
 from workbench.conformance.adapter import Adapter, AdapterError
 from workbench.conformance.dialect import MIN_TIMEOUT, Dialect
-from workbench.conformance.peers import NODE, POLL_SECONDS, Problem, Stopped, quote
+from workbench.conformance.peers import NO_PRE_VOTE, NODE, POLL_SECONDS, Problem, Stopped, quote
 from workbench.conformance.rules import RULES, Rule
 from workbench.conformance.script import Script
 from workbench.conformance.transcript import transcript
@@ -122,6 +122,7 @@ def _check_for_missing_fields(rule: Rule, outcome: Outcome, adapter: Adapter) ->
                 f"  body[{next(iter(examples))}] = ...",
                 "If it never reads it, say so in the adapter:",
                 f"  HARMLESS = [{names}]",
+                *([NO_PRE_VOTE] if kind == "request_vote" else []),
             ]
             return outcome._replace(result="unsupported", text="\n".join(lines), transcript="")
     return outcome
@@ -222,11 +223,15 @@ def _outcome_of(error: Stopped | RunFailure, rule: Rule, script: Script, record:
     """Describes an attempt that has not passed."""
     finding = error.finding if isinstance(error, RunFailure) else None
     errors = [render(each, record) for each in errors_in_logs(record.folder, finding)]
+    run_files.write_journal(record)
+    files = {
+        name: (record.folder / name).read_bytes() for name in (run_files.JOURNAL_FILE, LOG_FILE)
+    }
     if finding and finding.code == "setup-timeout":
         verb = "restart" if script.clients else "start"
         texts = [f"{NODE} did not {verb} in the test {rule.name}.", render(finding, record)]
         texts += [*(errors or _last_lines(record.folder / LOG_FILE)), SLOW_START]
-        return Outcome("unsupported", script.dialect, "\n".join(texts))
+        return Outcome("unsupported", script.dialect, "\n".join(texts), files=files)
 
     if isinstance(error, Stopped):
         stop = error
@@ -252,10 +257,6 @@ def _outcome_of(error: Stopped | RunFailure, rule: Rule, script: Script, record:
         else:
             texts += _notes(script.dialect) if is_about_logs else ()
 
-    run_files.write_journal(record)
-    files = {
-        name: (record.folder / name).read_bytes() for name in (run_files.JOURNAL_FILE, LOG_FILE)
-    }
     culprit = stop.culprit.id if stop.culprit else None
     lines = transcript(record, script.dialect, script.adapter, culprit)
     return Outcome(

@@ -378,6 +378,8 @@ class Script(Peers):
         what = f"an append_entries of term {self.term}"
         await self.expect(lambda: any(each.term == self.term for each in self.appends), what)
         self._may_ignore_votes = True
+        if self.dialect.no_op and followers != []:  # it may refuse clients until that is committed
+            await self.wait(lambda: any(self.term in log for log in self.logs.values()), NEVER)
         await self.pause()
         return campaign
 
@@ -480,6 +482,8 @@ class Script(Peers):
     async def learn_entries(self) -> None:
         """Has the leader replicate some writes, and keeps their entries for later tests to send."""
         samples = []
+        # It may refuse clients until its no-op is committed, which a second message would carry.
+        await self.wait(lambda: self.accepted[len(self.peers) :] or any(self.logs.values()), NEVER)
         for _ in range(SAMPLE_COUNT):
             await self.pause()
             index = await self.replicates(write := self.write(), *self.peers)
@@ -490,7 +494,8 @@ class Script(Peers):
         self._check_entries(append, entry)
         first = next(each.body["entries"][0] for each in self.accepted if each.last_index > 0)
         is_extra = (samples[0].at, samples[-1].at) == (2, SAMPLE_COUNT + 1)
-        if is_extra and self.dialect.term_of(first) == self.term:
+        is_portable = as_from_n2(first) == first  # unlike a list of the members, for example
+        if is_extra and is_portable and self.dialect.term_of(first) == self.term:
             self.dialect.no_op = Sample(first, self.term, 1)
 
     def _check_entries(self, append: Append, entry: Any) -> None:

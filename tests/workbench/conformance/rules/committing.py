@@ -249,9 +249,9 @@ async def rejected_message_commits_nothing(n1: Script) -> None:
     """A follower uses leader_commit only if it accepts the message, even in a heartbeat."""
     with given():
         await n1.accepts("n2", term=100, entries=[100, 100])
-        for entries in [], [200]:
+        for prev, entries in ([200, 200], []), ([200], [200]):
             because = "n1's entries have term 100"
-            await n1.rejects("n3", 200, prev=[200, 200], entries=entries, commit=2, because=because)
+            await n1.rejects("n3", 200, prev=prev, entries=entries, commit=2, because=because)
         await n1.pause()
         await n1.accepts("n3", term=200, entries=[200, 200], commit=2)
     await serves_the_committed_write(n1)
@@ -340,7 +340,7 @@ async def forwarded_write_does_not_fail(n1: Script) -> None:
 async def follower_relays_the_reply(n1: Script) -> None:
     """A follower that forwards a request as its own passes the leader's reply on to the client."""
     with given():
-        await n1.accepts("n2", term=100)
+        await n1.accepts("n2", term=100, entries=[100])
     forwarded = await n1.passes_on(n1.write())
     is_own_write = forwarded and (forwarded.src, forwarded.own_body.get("type")) == (NODE, "write")
     if not (forwarded and is_own_write and forwarded.own_body.get("msg_id") is not None):
