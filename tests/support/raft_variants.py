@@ -467,6 +467,7 @@ WAITS_FOR_ITS_NO_OP = {
     **HAS_NO_OP,
     "\n\n    # Chapter 3": f"; {APPEND_NO_OP}; self.advance_commit_index()\n\n    # Chapter 3",
     "TICK = 0.04": "TICK = 0.2",
+    "MAX_ENTRIES = 20": "MAX_ENTRIES = 1",
     **before(
         "self.waiting[request_id] = msg\n            self.propose",
         'if self.log[self.commit_index]["term"] < self.term: raise RPCError(11, "not ready")',

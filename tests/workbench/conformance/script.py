@@ -372,14 +372,15 @@ class Script(Peers):
         """
         with given():
             campaign = await self.campaigns()
-        self.answers = lambda append: followers is None or append.dest in followers
+        answering = self.peers if followers is None else followers
+        self.answers = lambda append: append.dest in answering
         for peer in [*refusers, *(voters or self.peers)]:
             self.vote(campaign[peer], granted=peer not in refusers)
         what = f"an append_entries of term {self.term}"
         await self.expect(lambda: any(each.term == self.term for each in self.appends), what)
         self._may_ignore_votes = True
-        if self.dialect.no_op and followers != []:  # it may refuse clients until that is committed
-            await self.wait(lambda: any(self.term in log for log in self.logs.values()), NEVER)
+        if self.dialect.no_op:  # it may refuse clients until that is committed
+            await self.wait(lambda: all(self.term in self.logs[it] for it in answering), NEVER)
         await self.pause()
         return campaign
 
