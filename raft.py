@@ -2206,15 +2206,16 @@ def configure_gc() -> None:
 
 def data_folder(text: str) -> Path:
     """Returns the absolute path of a --data-dir. Exits if a later start could mistake it."""
-    hint = 'Pass an absolute path, such as --data-dir "$PWD/data"'
     if not text:  # as from a shell variable that is not set
+        hint = 'Pass an absolute path, such as --data-dir "$PWD/data"'
         raise SystemExit(f"--data-dir or $MAELSTROM_DATA_DIR is empty. {hint}, or --in-memory.")
     path = Path(expanduser(text))
     temporary_folders = "/tmp", os.environ.get("TMPDIR") or "/tmp"
     if not path.is_absolute() and os.getcwd() in map(realpath, temporary_folders):
         raise SystemExit(
             f"--data-dir {text} is relative, and the node runs in {os.getcwd()}, as it does under "
-            f"Maelstrom. A later run would find this one's files there. {hint}."
+            "Maelstrom. A later run would find this one's files there. Pass an absolute path. For "
+            'a test, --data-dir "$(mktemp -d)" gives each run a new, empty folder.'
         )
     return path.absolute()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -17,6 +18,8 @@ import pytest
 import raft
 from node import Body
 from raft import Entry, RecordFile
+from support import ROOT
+from support.terminal import ENVIRONMENT
 from tools.cluster import DEFAULTS, READ, WRITE_OK, RaftCluster, Single, chunks, command, write
 from workbench.run.virtual_node import Exited
 
@@ -311,10 +314,26 @@ def test_a_data_dir_must_be_absolute_in_the_temporary_folder(
     assert "init_ok" in start(tmp_path / "data", cwd=cwd, TMPDIR=tmpdir)[0]
 
 
+def test_the_suggested_data_dir_passes_a_test_twice(tmp_path: Path) -> None:
+    """The second run must not load the data of the first."""
+    _, errors = start("data", cwd=tmp_path, TMPDIR=str(tmp_path))
+    (suggestion,) = re.findall(r'--data-dir "[^"]*"', errors)
+    test = "test -w lin-kv --node-count 1 --time-limit 10 --rate 10 --simulate --search 0"
+    for seed in "1", "2":
+        argv = [sys.executable, f"{ROOT}/maelstrom", *test.split(), "--seed", seed]
+        subprocess.run(
+            ["sh", "-c", f'"$@" -- {suggestion}', "sh", *argv, "--bin", raft.__file__],
+            cwd=tmp_path,
+            env=ENVIRONMENT | {"TMPDIR": str(tmp_path)},
+            check=True,
+        )
+
+
 @pytest.mark.parametrize("option", ["", None])
 def test_an_empty_data_dir_is_an_error(option: str | None, tmp_path: Path) -> None:
     output, errors = start(option, cwd=tmp_path, MAELSTROM_DATA_DIR="")
     assert not output and "is empty" in errors and not [*tmp_path.iterdir()]
+    assert '--data-dir "$PWD/data"' in errors  # real data must not go to a temporary folder
 
 
 def test_the_data_dir_option_overrides_the_environment(tmp_path: Path) -> None:
