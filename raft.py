@@ -2215,7 +2215,8 @@ def data_folder(text: str) -> Path:
         raise SystemExit(
             f"--data-dir {text} is relative, and the node runs in {os.getcwd()}, as it does under "
             "Maelstrom. A later run would find this one's files there. Pass an absolute path. For "
-            'a test, --data-dir "$(mktemp -d)" gives each run a new, empty folder.'
+            'a test, --data-dir "$(mktemp -d)" gives each run a new, empty folder. With --search '
+            "or --test-count, use the workbench's --data-dirs instead."
         )
     return path.absolute()
 
