@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from base64 import b64decode, b64encode, encodebytes
 from pathlib import Path
@@ -222,6 +223,7 @@ def test_base64_may_have_line_breaks() -> None:
         entry = [encodebytes(command).decode()]
         assert values_in(entry) == [9001]
         assert b64decode(as_from_n2(entry)[0]) == command.replace(b"n1", b"n2")
+        assert json.loads(as_from_n2(json.dumps(entry))) == as_from_n2(entry)  # inside JSON text
 
 
 def test_a_program_that_exits_gets_one_explanation(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ MIN_TIMEOUT, MAX_TIMEOUT = 0.15, 10.0  # seconds; the election timeouts that the
 # Clients write 9001, 9002, ..., which no other field of an entry is likely to be.
 FIRST_VALUE, MAX_CLIENTS = 9001, 150
 # In JSON text. Four digits take six characters, and some encoders break their lines.
-BASE64 = re.compile(r"(?:[A-Za-z0-9+/]|\\[rn]){6,}")
+BASE64 = re.compile(r"(?:[A-Za-z0-9+/]|\\+[rn]){6,}")
 OWN_ID = re.compile(r"(?<![A-Za-z0-9\\])n1(?![A-Za-z0-9])")
 
 Path = tuple[str | int, ...]  # the keys that lead to a part of a JSON value
@@ -116,7 +116,7 @@ def values_in(data: Any) -> list[int]:
 def _decode(word: str) -> str:
     """Returns a character for each byte of a match of BASE64, or none if it is not Base64."""
     try:
-        return b64decode(re.sub(r"\\.", "", word) + "==").decode("latin-1")
+        return b64decode(re.sub(r"\\+.", "", word) + "==").decode("latin-1")
     except ValueError:
         return ""
 
