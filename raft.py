@@ -717,14 +717,15 @@ class Leader:
     def __init__(self, raft: Raft, no_op_index: int) -> None:
         self.raft, self.leader = raft, raft.node.node_id
         self.no_op_index = no_op_index  # of the first entry of this term
-        self.progress = {peer: self.new_progress(peer) for peer in raft.node.other_node_ids}
+        peers = raft.node.other_node_ids
+        self.progress = {peer: self.new_progress(peer, Pacer(raft)) for peer in peers}
         self.round = 1
         self.unconfirmed_reads: deque[Read] = deque()
         self.confirmed_reads: deque[Read] = deque()
 
-    def new_progress(self, peer: str) -> Progress:
+    def new_progress(self, peer: str, pacer: Pacer) -> Progress:
         """Guesses that a follower has the whole log, but counts on none of it."""
-        return Progress(peer, Pacer(self.raft), next_index=self.raft.log.last_index + 1)
+        return Progress(peer, pacer, next_index=self.raft.log.last_index + 1)
 
     # Replication (section 5.3)
 
@@ -811,8 +812,9 @@ class Leader:
         """Voids the acknowledgements of a follower that has lost its log (see `Recovery`).
 
         Replies that are still in flight will update the old `Progress`, and so count for nothing.
+        The pacer stays, or else each probe from that follower would open a new window.
         """
-        self.progress[peer] = self.new_progress(peer)
+        self.progress[peer] = self.new_progress(peer, self.progress[peer].pacer)
 
     # Confirming the leadership
 
@@ -830,7 +832,7 @@ class Leader:
         """Notes a reply. If that confirms a new round, the leader's election timer starts over."""
         confirmed_before = self.confirmed_round()
         progress.acked_round = max(progress.acked_round, round)
-        progress.pacer.on_reply()
+        progress.pacer.on_reply(round)
         if self.confirmed_round() > confirmed_before:
             self.raft.timer.raise_timeout(sent_at)
             self.raft.timer.reset()
@@ -921,6 +923,10 @@ HEARTBEATS_PER_TIMEOUT = 3
 UPDATES_PER_TIMEOUT = 40  # at most, to a follower whose reply is pending
 MAX_RAISE, DECAY = 4, 0.98  # factors: for one slow reply at most, and for each commit
 
+# In characters, like MESSAGE_SIZE
+SEND_WINDOW = 32_000  # a follower gets more data only while less than this is in flight to it
+MESSAGE_OVERHEAD = 200  # what a message counts besides its commands, so that empty ones count too
+
 
 class ElectionTimer:
     """Expires one to two timeouts after a reset: at random, so that votes rarely split.
@@ -980,11 +986,14 @@ class Due(Enum):
 class Pacer:
     """Decides when a leader sends to one follower. That follower is in one of three states:
 
-    - *Ready*: it has replied to the last data. It gets more as soon as there is any.
-    - *Keeping up*: its reply is pending, but the last data reached the end of the log. It gets news
-      at short intervals, so that a command need not wait for the round trip of an earlier one.
-    - *Busy*: it is far behind, or silent. It gets only heartbeats until it replies, or else large
-      messages would pile up on their way to it.
+    - *Ready*: no data is in flight to it. It gets more as soon as there is any.
+    - *Keeping up*: less than SEND_WINDOW is in flight. It gets updates at short intervals, so that
+      a command need not wait for the round trip of an earlier one.
+    - *Busy*: its window is full, or it is silent. It gets only heartbeats until it replies.
+
+    Each update repeats all unacknowledged entries, so that a lost or reordered message costs no
+    round trip. But on a slow link the repeats queue up and delay the replies, which makes the next
+    updates larger still. The window bounds that queue, as etcd's MaxInflightBytes does.
     """
 
     def __init__(self, raft: Raft) -> None:
@@ -993,9 +1002,8 @@ class Pacer:
         self.sent_at = -math.inf  # when the last message was sent
         self.sent_round = 0  # and in which round
         self.sent_timeout = MIN_TIMEOUT  # and with which election timeout
-        self.data_round = 0  # the round of the last data
-        self.data_index = 0  # where the log ended then
-        self.data_reached_end = True  # whether the data went that far
+        self.data_index = 0  # where the log ended when the last data was sent
+        self.in_flight: dict[int, int] = {}  # the size of the unacknowledged data, by its round
 
     def claim_message(self, leader: Leader, progress: Progress) -> Due:
         """Returns what is due, and records it as sent."""
@@ -1004,10 +1012,11 @@ class Pacer:
             self.sent_at, self.sent_round = self.node.now(), leader.round
             self.sent_timeout = self.raft.timer.timeout
         if due is Due.DATA:
-            prev_index = leader.prev_index(progress)
-            end = prev_index + len(log.after(prev_index, MESSAGE_SIZE))
-            self.data_round, self.data_index = leader.round, log.last_index
-            self.data_reached_end = end == log.last_index and not progress.transfer
+            entries = log.after(leader.prev_index(progress), MESSAGE_SIZE)
+            size = MESSAGE_OVERHEAD + sum(len(entry.command) for entry in entries)
+            # A chunk fills the window, because only its reply says which one to send next.
+            self.in_flight[leader.round] = SEND_WINDOW if progress.transfer else size
+            self.data_index = log.last_index
         return due
 
     def due(self, leader: Leader, progress: Progress) -> Due:
@@ -1017,13 +1026,13 @@ class Pacer:
         reads, last_index = leader.unconfirmed_reads, self.raft.log.last_index
         has_new_read = bool(reads) and reads[-1].round > self.sent_round
 
-        is_ready = progress.acked_round >= self.data_round
+        is_ready = not self.in_flight
         if is_ready:
             transfer = progress.transfer
             has_data = transfer.has_chunks_left() if transfer else progress.next_index <= last_index
             return Due.DATA if has_data or has_new_read or is_heartbeat_due else Due.NOTHING
 
-        is_keeping_up = self.data_reached_end and self.is_responsive()
+        is_keeping_up = sum(self.in_flight.values()) < SEND_WINDOW and self.is_responsive()
         if is_keeping_up:
             has_news = has_new_read or last_index > self.data_index
             is_update_due = has_news and pause >= timeout / UPDATES_PER_TIMEOUT
@@ -1031,7 +1040,9 @@ class Pacer:
 
         return Due.ONLY_HEARTBEAT if is_heartbeat_due else Due.NOTHING
 
-    def on_reply(self) -> None:
+    def on_reply(self, round: int) -> None:
+        """Frees the window up to a reply's round. Earlier messages count as delivered or lost."""
+        self.in_flight = {sent: size for sent, size in self.in_flight.items() if sent > round}
         self.heard_at = self.node.now()
 
     def is_responsive(self) -> bool:

@@ -444,9 +444,10 @@ def test_a_follower_that_keeps_up_gets_news_at_short_intervals(body: Body) -> No
 
 def test_a_follower_that_is_far_behind_gets_only_heartbeats_until_it_replies() -> None:
     node = leader()
-    for _ in range(5):
+    for _ in range(6):
         node.request("n0", write(LARGE))
-    full = next_request(node, "n2")
+    node.reply("n2")  # acknowledges the first write
+    full = last_request(node, "n2")
     node.request("n0", write(7))
     assert (len(full["entries"]), next_request(node, "n2")["entries"]) == (3, [])
     node.reply("n2", full)
@@ -802,6 +803,13 @@ def test_7_one_bad_entry_needs_no_snapshot_after_a_restart_of_all_nodes(
     snapshots = record_snapshots(cluster)
     cluster.until(lambda: cluster.values() == [4, 4, 4])
     assert not snapshots
+
+
+def test_7_a_chunk_is_not_repeated_while_its_reply_is_pending() -> None:
+    node = leader_sending_a_snapshot()
+    node.request("n0", write(7))
+    keep_leading(node, MIN_TIMEOUT)
+    assert len(sent(node, "n2", "install_snapshot")) == 1
 
 
 def test_7_after_a_snapshot_the_leader_sends_only_later_entries() -> None:

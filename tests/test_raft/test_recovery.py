@@ -119,6 +119,7 @@ def test_2_a_leader_ignores_replies_from_before_the_probe() -> None:
     node.hear("n1", "probe")
     node.reply("n1", earlier)
     assert node.raft.commit_index == 0
+    node.until(lambda: node.requests_to("n1")[-1] != earlier)
     node.reply("n1")
     assert node.raft.commit_index == 1
 

@@ -116,7 +116,7 @@ STEPS = {
 class Replay(BaseCluster[Any]):
     """Plays the model's actions on raft.py or a mutant of it, and checks the model's invariants.
 
-    No time passes, and a message arrives only if an action delivers it. An action that the nodes do
+    No timer runs, and a message arrives only if an action delivers it. An action that the nodes do
     not allow, such as a vote that is refused, has no effect.
     """
 
@@ -165,6 +165,9 @@ class Replay(BaseCluster[Any]):
         appends = (each for each in self.find("append_entries", node_id) if each["body"]["entries"])
         first = next(each for each in appends if each["body"]["term"] == int(term))
         self.nodes[node_id].receive(first)
+        leader = self.nodes[first["src"]]
+        leader.skew += raft.MAX_TIMEOUT  # a heartbeat is due
+        leader.take_turn(lambda: None)
         for _ in range(3):  # a leader that was probed needs a rejection first
             self.deliver_latest("append_entries_res", node_id, first["src"])
             self.deliver_latest("append_entries", first["src"], node_id)

@@ -11,6 +11,7 @@ from collections import defaultdict, deque
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import Any, Generic, TypeVar
 
 from node import Body, Message, Node, encode
@@ -219,8 +220,11 @@ class SlowCluster(RaftCluster):
     def __init__(
         self, seed: int = 1, bandwidth: float = math.inf, save_time: float = 0, size: int = 3
     ) -> None:
-        self.bandwidth = bandwidth  # of each link, in bytes per second
+        self.bandwidth = defaultdict[tuple[str, str], float](lambda: bandwidth)  # bytes per second
         self.latency = defaultdict[tuple[str, str], float](float)  # seconds, by sender and receiver
+        self.jitter = 0.0  # the mean of a further, exponential latency, which reorders messages
+        self.loss = 0.0  # the probability that a message is lost, after it has used its link
+        self.random = Random(seed)
         self.link_free_at = defaultdict[tuple[str, str], float](float)
         self.node_free_at = defaultdict[str, float](float)
         self.in_flight = defaultdict[str, list[tuple[float, Message]]](list)  # by destination
@@ -234,9 +238,14 @@ class SlowCluster(RaftCluster):
             super().sent(node, message)
             return
         start = max(node.now(), self.link_free_at[link])
-        self.link_free_at[link] = start + len(encode(message)) / self.bandwidth
-        if self.latency[link] < math.inf:  # otherwise the link is cut
-            self.arrive(self.link_free_at[link] + self.latency[link], message)
+        self.link_free_at[link] = start + len(encode(message)) / self.bandwidth[link]
+        latency = self.latency[link] + self.jitter * self.random.expovariate(1)  # inf if it is cut
+        if latency < math.inf and self.random.random() >= self.loss:
+            self.arrive(self.link_free_at[link] + latency, message)
+
+    def queued_bytes(self, src: str, dest: str) -> float:
+        """Returns how much a link with a finite bandwidth has yet to transmit."""
+        return max(0, self.link_free_at[src, dest] - self.time) * self.bandwidth[src, dest]
 
     def delay(self, seconds: float, *node_ids: str) -> None:
         """Sets the latency of all links to and from these nodes."""
