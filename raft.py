@@ -379,7 +379,9 @@ class Raft:
             self.role.serve_reads()
             self.role.replicate()
         self.snapshotter.step()
-        if self.has_caught_up():
+        if self.vote_floor != LOG_START and self.has_caught_up():  # a repair ends; see part 4
+            self.save()  # first, because an operator who sees the next line may wipe another node
+            self.note("has caught up, and can help to repair another node")
             self.vote_floor = LOG_START  # its own log speaks for it again, even if truncated later
         self.save()
 
@@ -1933,7 +1935,7 @@ class Startup:
         if not self.node.other_node_ids:
             hint = "Restore it from a backup, or start with an empty --data-dir."
             raise SystemExit(f"{problem}. There is no peer to recover from. {hint}")
-        self.node.log(f"{problem}. It will be moved to a subfolder once the node has recovered")
+        self.node.log(f"{problem}. It will be moved to a subfolder when the node rejoins")
         self.is_damaged = True
         self.recover()
 
@@ -1954,8 +1956,10 @@ class Startup:
         self.recovery, self.is_damaged = None, False
         raft = self.server.start(self.storage, state, Log())
         if state != HardState():
-            raft.note("follower, recovered from its peers")
-        elif self.node.node_id == self.node.node_ids[0]:
+            raft.note("follower, rejoined with an empty log")
+        if raft.has_caught_up():  # otherwise `Raft.end_turn` logs it, once the entries have arrived
+            raft.note("has caught up, since the cluster has no entries yet")
+        if state == HardState() and self.node.node_id == self.node.node_ids[0]:
             raft.become_pre_candidate()  # a new cluster has no leader to wait for
 
     def on_probe(self, msg: Message) -> None:

@@ -5,6 +5,7 @@ The number in each test's name refers to a step in the docstring of `raft.Recove
 
 from __future__ import annotations
 
+import shutil
 from collections import deque
 from itertools import count
 from pathlib import Path
@@ -16,6 +17,7 @@ import raft
 from node import Body, Message
 from tools.cluster import READ, WRITE_OK, RaftCluster, Single, chunks, entries, write
 
+CAUGHT_UP = "has caught up"  # the line that LIMITS.md says to wait for
 BLANK: Body = {"term": 0, "position": None}  # a peer that runs no Raft
 
 
@@ -376,6 +378,50 @@ def test_5_the_node_reports_no_position_until_it_has_caught_up() -> None:
     assert node.hear("n2", "probe")["position"] is None
     node.hear("n0", "append_entries", term=5, entries=entries(3, 3))
     assert node.hear("n2", "probe")["position"] == [3, 2]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_5_the_node_logs_once_that_it_has_caught_up(restarts: bool, tmp_path: Path) -> None:
+    node = recovered(tmp_path)
+    node.hear("n0", "append_entries", term=5, entries=entries(3))
+    if restarts:
+        node.start("n1")
+    assert CAUGHT_UP not in node.log_of("n1")
+    node.hear("n0", "append_entries", term=5, entries=entries(3, 3))
+    node.advance(1)
+    assert node.log_of("n1").count(CAUGHT_UP) == 1
+    node.start("n1")
+    assert CAUGHT_UP not in node.log_of("n1")
+
+
+@pytest.mark.parametrize("gets_snapshot", [False, True])
+def test_5_the_data_is_saved_before_the_node_logs_that_it_has_caught_up(
+    gets_snapshot: bool, tmp_path: Path
+) -> None:
+    """A node that is killed just before it logs the line has the data, and logs it on restart."""
+    node = recovered(tmp_path / "running")
+
+    def copy_files(line: str) -> None:
+        if CAUGHT_UP in line:
+            shutil.copytree(tmp_path / "running", tmp_path / "killed")
+
+    vars(node.nodes["n1"])["log"] = copy_files
+    if gets_snapshot:
+        for chunk in chunks(2, 4, {1: 7}):
+            node.hear("n0", "install_snapshot", **chunk)
+    else:
+        node.hear("n0", "append_entries", entries=entries(3, 4))
+    node.until((tmp_path / "killed").exists)
+    restarted = Single("n1", folder=tmp_path / "killed")
+    assert restarted.raft.log.last == (4, 2) and CAUGHT_UP in restarted.log_of("n1")
+
+
+@pytest.mark.parametrize("term", [0, 3])
+def test_5_the_node_has_caught_up_at_once_if_the_cluster_has_no_entries(term: int) -> None:
+    node = blank()
+    for _ in range(2):
+        finish_round(node, {"term": term})
+    assert node.log_of("n1").count(CAUGHT_UP) == 1
 
 
 def test_5_the_floor_does_not_return_if_the_log_is_truncated_later(tmp_path: Path) -> None:

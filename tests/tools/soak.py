@@ -89,7 +89,7 @@ SMALL_LIMITS = "--constants " + "|".join(
 )
 EXTREME_CLOCKS = "--max-clock-rate 10"  # raft.py's safety must not depend on clocks
 # Log lines that prove that these parts of raft.py ran. Each must appear in at least one run.
-COVERAGE = {"snapshots installed": "installed a snapshot", "recoveries": "recovered from its peers"}
+COVERAGE = {"snapshots installed": "installed a snapshot", "recoveries": "rejoined"}
 
 
 def profile(seed: int) -> str:

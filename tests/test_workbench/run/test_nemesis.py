@@ -193,7 +193,7 @@ def test_corruption_damages_a_minority_and_raft_recovers(tmp_path: Path) -> None
     assert check_run(run).valid
     assert {len(op.value) for op in corruptions(run)} == {1, 2}
     logs = "".join(path.read_text() for path in run.folder.glob("node-logs/*"))
-    assert "is damaged" in logs and "recovered from its peers" in logs
+    assert "is damaged" in logs and "rejoined" in logs
     assert "cannot recover" not in logs
 
 
