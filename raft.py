@@ -1425,7 +1425,7 @@ class Forwarder:
 
     def __init__(self, server: ReplicatedServer) -> None:
         self.server, self.node = server, server.node
-        self.destination: tuple[int, str | None] | None = None  # the last turn's term and leader
+        self.destination: tuple[int, str] | None = None  # the term and id of the last known leader
         self.waiting: deque[tuple[float, Request]] = deque()  # with their times of arrival
         self.forwarded: deque[Batch] = deque()  # in the last REQUEST_TIMEOUT
 
@@ -1440,10 +1440,11 @@ class Forwarder:
         """Forwards the waiting requests. A new leader also gets those that may have been lost."""
         # Until the snapshot is restored, every write would look too old to `Sessions`.
         leader = raft.role.leader if raft.last_applied >= raft.log.base else None
-        is_new_leader = self.destination != (raft.term, leader)
-        self.destination = raft.term, leader
         if leader is None:
             return
+        # A leader whose heartbeats were only late gets no copies, which would add to its load.
+        is_new_leader = self.destination != (raft.term, leader)
+        self.destination = raft.term, leader
         batches = [*map(self.without_applied_command, self.forwarded)] if is_new_leader else []
         time_slice = TimeSlice(self.node)
         while self.waiting and time_slice.has_time_left():

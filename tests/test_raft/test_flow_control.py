@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from node import Body
-from tools.cluster import READ, WRITE_OK, SlowCluster, write
+from tools.cluster import READ, WRITE_OK, Single, SlowCluster, write
 
 MBIT = 125_000  # bytes per second
 MAX_QUEUE = 40_000  # bytes: a window of data, and some heartbeats
@@ -74,3 +74,14 @@ def test_the_probes_of_a_node_without_state_do_not_open_its_window() -> None:
     cluster.wipe("n1")
     assert share_served(cluster, [SMALL_WRITE], rate=100) == 1
     assert cluster.queued_bytes("n0", "n1") < MAX_QUEUE
+
+
+def test_late_heartbeats_do_not_make_a_follower_forward_its_requests_again() -> None:
+    """The copies would enter the log, and delay the next heartbeats too."""
+    node = Single("n1")
+    node.hear("n0", "append_entries", term=1)
+    node.request("n1", SMALL_WRITE)
+    node.until(lambda: node.role == "pre-candidate")
+    for term in 1, 2:  # in a new term, the same node is a new leader
+        node.hear("n0", "append_entries", term=term)
+    assert [body["term"] for body in node.messages_to("n0") if body["type"] == "forward"] == [1, 2]

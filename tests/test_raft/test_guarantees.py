@@ -52,7 +52,7 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
         f"over {(raft.MAX_INTEGER_KEY - 1).bit_length()} bits",
         f"sum of {raft.SNAPSHOT_THRESHOLD / 1e6:g} MB",
         f"less than {raft.SEND_WINDOW / 1e3:g} kB",
-        f"{8 * raft.SEND_WINDOW / 1e3:g} kbit/s, that takes a second",
+        f"{8 * raft.SEND_WINDOW / 1e3:g} kbit/s, that takes over a second",
         f"{raft.MESSAGE_SIZE / 1e3:g} kB of entries",
         f"last {raft.REQUEST_TIMEOUT:g} s",
         # These describe our tests and measurements, and not the store's constants.
