@@ -45,6 +45,7 @@ RETRY = f"{BACK_UP}\n            self.send_entries(peer)"
 ACKNOWLEDGED = "max(self.match_index[peer], last_sent_index)"
 COMMITTED = "indexes[majority(len(indexes)) - 1]"
 CLIENT = "request_id = op.get("
+PROPOSE = "self.waiting[request_id] = msg\n            self.propose"
 DEPOSED = "self.reset_election_timer()  # the deadline"
 STATE = "[self.term, self.voted_for, self.log.copy()]"
 UNCHANGED = "state == self.saved_state"
@@ -95,10 +96,7 @@ BUGS: dict[str, Edits] = {
     "candidate-campaigns-again": {TIMER: TIMER.replace("elif", 'elif self.role == "follower" and')},
     "campaigning-resets-the-timer": {"self.reset_election_timer()  # if nobody": "pass  #"},
     "timeouts-are-random": {"self.node.random.uniform(1, 2)": "self.node.random.uniform(1, 1.08)"},
-    "granting-resets-the-timer": {
-        "self.reset_election_timer()  # give": "if is_later: self.reset_election_timer()  #",
-        **before(OBSERVE_CANDIDATE, 'is_later = request["term"] > self.term'),
-    },
+    "granting-resets-the-timer": {"self.reset_election_timer()  # give": "pass  #"},
     "refusing-does-not-reset-the-timer": before(VOTE_REPLY, "self.reset_election_timer()"),
     "majority-wins": {WINS: WINS.replace(">=", ">")},
     "leader-gets-a-reply": {NO_PREVIOUS: "if"},
@@ -394,6 +392,19 @@ NARROW_BUGS: dict[str, tuple[str, Edits]] = {
         "follower-applies-only-committed-entries",
         {'min(request["leader_commit"], ': 'min(99 * request["leader_commit"], '},
     ),
+    "a leader counts the replies for each entry, and not the followers": (
+        "resent-entry-counts-once",
+        {
+            **before('self.set_role("leader")', "self.acks = []"),
+            **before(
+                "self.next_index[peer] = self.match",
+                "self.acks += range(prev_index + 1, last_sent_index + 1)",
+                "if 1 + self.acks.count(last_sent_index) >= majority(len(self.node.node_ids)):",
+                "    self.commit_index = max(self.commit_index, last_sent_index)",
+                depth=3,
+            ),
+        },
+    ),
     "a candidate serves a read": (
         "follower-serves-no-read",
         before(CLIENT, f'{IF_CANDIDATE} and op["type"] == "read": {LOCAL_READ}'),
@@ -469,8 +480,26 @@ WAITS_FOR_ITS_NO_OP = {
     "TICK = 0.04": "TICK = 0.2",
     "MAX_ENTRIES = 20": "MAX_ENTRIES = 1",
     **before(
-        "self.waiting[request_id] = msg\n            self.propose",
+        PROPOSE,
         'if self.log[self.commit_index]["term"] < self.term: raise RPCError(11, "not ready")',
+        depth=3,
+    ),
+}
+HAS_UNCOMMITTED = 'self.log[-1]["term"] == self.term and self.commit_index < self.last_index'
+ONE_BATCH_AT_A_TIME = {
+    **before('self.set_role("leader")', "self.batch = []"),
+    "self.log.append(entry)\n        self.adv": (
+        "self.batch += [entry] if entry else []\n"
+        f"        if not ({HAS_UNCOMMITTED}): self.log += self.batch; self.batch = []\n"
+        "        self.adv"
+    ),
+    **before("self.replicate()", "self.propose(None)", depth=3),
+}
+OFTEN_REFUSES = {
+    **before('self.set_role("leader")', "self.ready_at = self.node.now() + 0.06"),
+    **before(
+        PROPOSE,
+        f'if self.node.now() < self.ready_at or {HAS_UNCOMMITTED}: raise RPCError(11, "busy")',
         depth=3,
     ),
 }
@@ -530,9 +559,7 @@ DESIGNS: dict[str, Edits] = {
     },
     "the leader replies to a follower's client": {
         f"forwarded, {RELAY}": 'forwarded | {"origin": self.waiting.pop(request_id)}, id',
-        "self.waiting[request_id] = msg\n            self.propose": (
-            'self.waiting[request_id] = op.get("origin", msg)\n            self.propose'
-        ),
+        PROPOSE: ('self.waiting[request_id] = op.get("origin", msg)\n            self.propose'),
     },
     "a key with its own id in each entry": {'"op": op,': '"op": op, "acks": {"n1": self.term},'},
     "long timeouts": {
@@ -555,6 +582,13 @@ CORRECT: dict[str, Edits] = {
         **{f"{name}, with a no-op": edits | NO_OP for name, edits in DESIGNS.items()},
         "a no-op, which the first message skips": SKIPPED_NO_OP,
         "refuses clients until its no-op is committed": WAITS_FOR_ITS_NO_OP,
+        "refuses clients until then, and backs up slowly": WAITS_FOR_ITS_NO_OP
+        | {"TICK = 0.04": "TICK = 0.5", RETRY: BACK_UP},
+        "refuses clients at first, and while an entry is uncommitted": OFTEN_REFUSES,
+        "appends a batch once the previous one is committed": ONE_BATCH_AT_A_TIME,
+        "repeats a vote without resetting its timer": {
+            "if granted:": "if granted and not self.voted_for:"
+        },
         "starts each term with a list of the members": LISTS_THE_MEMBERS,
     }.items()
 }

@@ -74,10 +74,35 @@ def test_a_crash_fails_the_test_and_shows_the_error(tmp_path: Path) -> None:
     assert status == 1 and "out of ideas" in out
 
 
-def test_a_message_storm_fails_the_test(tmp_path: Path) -> None:
-    storm = before("is_for_current_next_index = ", "self.send_heartbeats()")
-    status, out = conformance(tmp_path, storm, "--simulate --test leader-replicates")
-    assert status == 1 and "Message storm" in out
+def test_a_message_storm_is_not_blamed_on_the_rule_of_its_test(tmp_path: Path) -> None:
+    storm = before(
+        "is_for_current_next_index = ",
+        "for _ in range(9 * (self.term == 101)): self.send_heartbeats()",
+    )
+    (rule,) = (rule for rule in RULES if rule.name == "next-index-stays-in-range")
+    status, out = conformance(tmp_path, storm, f"--simulate --test {rule.name}")
+    assert status == 1 and f"\nMessage storm during the test: {rule.name}\n" in out
+    assert not any(text[:40] in out for text in [*rule.paragraphs, "First failure", "tutorial"])
+
+
+@pytest.mark.parametrize(
+    "snapshot", ['{"type": "InstallSnapshot"}', '{"type": "sync", "map": self.state_machine.map}']
+)
+def test_a_node_that_sends_a_snapshot_cannot_be_tested(snapshot: str, tmp_path: Path) -> None:
+    compacts = before(
+        "self.node.rpc(peer, request", f"if next_index < self.commit_index: request = {snapshot}"
+    )
+    status, out = conformance(tmp_path, compacts, "--simulate --test lost-entries-are-resent")
+    assert status == 255 and "do not support snapshots" in " ".join(out.split()), out
+
+
+@pytest.mark.parametrize(
+    "name", ["leader-backs-up", "heartbeat-resets-the-timer", "deposed-leader-campaigns"]
+)
+def test_match_index_is_explained_only_after_a_mismatch(name: str, tmp_path: Path) -> None:
+    bug = CORRECT["relies on match_index"] | BUGS[name]
+    status, out = conformance(tmp_path, bug, f"--simulate --test {name}")
+    assert status == 1 and ("In a peer's rejection" in out) == (name == "leader-backs-up")
 
 
 def test_a_double_vote_in_one_attempt_fails_the_test(tmp_path: Path) -> None:

@@ -36,6 +36,11 @@ passed to the node.
 """
 DEFAULT_CHAPTER = 4  # the tutorial's last
 WIDTH = 100  # characters
+TITLES = {
+    "failed": "First failure",
+    "storm": "Message storm during the test",
+    "undecided": "This test could not reach its rule",
+}
 TUTORIAL_FAILS = "The tutorial's own code fails this test too."
 ADAPTERS = """\
 The tests need a Raft without Pre-Vote, and these messages ([fields in brackets] may be absent):
@@ -159,8 +164,7 @@ def _report(
         )
         console.print("".join(f"  {_summary(each, outcomes[each])}\n" for each in others))
     is_failure = first.result != "undecided"
-    title = "First failure" if is_failure else "This test could not reach its rule"
-    console.print(f"{title}: {rule.name}\n", RED if is_failure else YELLOW)
+    console.print(f"{TITLES[first.result]}: {rule.name}\n", RED if is_failure else YELLOW)
     console.print("\n\n".join(filter(None, _details(rule, first, options, adapter))))
     return 1 if is_failure else 2
 
@@ -204,7 +208,9 @@ def _summary(rule: Rule, outcome: Outcome) -> str:
 def _details(rule: Rule, outcome: Outcome, options: Options, adapter: Adapter) -> Iterator[str]:
     """Yields the paragraphs that describe a test that did not pass."""
     statement, *hints = rule.paragraphs
-    yield fill(f"{statement[:-1]} (section {rule.section})." if rule.section else statement, WIDTH)
+    if outcome.result != "storm":
+        source = f" (section {rule.section})" if rule.section else ""
+        yield fill(f"{statement[:-1]}{source}.", WIDTH)
     yield outcome.transcript
     yield outcome.text
     if outcome.result == "failed":

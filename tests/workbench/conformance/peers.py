@@ -32,14 +32,19 @@ MAX_RATE = 2_000  # messages per second
 POLL_SECONDS = 0.02
 REPLY_DELAY = 0.005  # seconds; keeps a leader that sends again after each reply from spinning
 NO_PRE_VOTE = f"The tests do not support Pre-Vote. If {NODE} uses it, turn it off for them."
+STORM = f"""\
+{NODE} sent {MAX_RATE:,} messages in a second, so the test ended before it had checked its rule.
+Look for the messages that repeat. If each reply triggers another request, even a reply that brings
+no news, then every resent message starts one more chain of them."""
 JSON_TYPES = {int: "an integer", str: "a string", bool: "a boolean", list: "a list"}
 
 # Why an attempt did not pass:
 #   failed       the node broke the test's rule
+#   storm        the node sent too many messages, which says nothing about that rule
 #   undecided    the node never reached the state in which the rule applies
 #   disturbed    the node's election timer fired in the middle of the script
 #   unsupported  the program does not start, or lacks an adapter for its messages
-Problem = Literal["failed", "undecided", "disturbed", "unsupported"]
+Problem = Literal["failed", "storm", "undecided", "disturbed", "unsupported"]
 Value = TypeVar("Value")
 
 
@@ -141,6 +146,7 @@ class Peers:
         self.answers: Callable[[Append], bool] = lambda append: False
         self.unanswered: list[Append] = []
         self.accepted: list[Append] = []
+        self.has_mismatched = False  # whether a peer has rejected entries that did not fit its log
         self.logs = defaultdict[str, list[int]](list)  # the terms of each peer's entries
 
         journal, self._msg_ids, self._news = record.journal, count(1), asyncio.Event()
@@ -193,6 +199,7 @@ class Peers:
     def answer(self, append: Append) -> None:
         """Handles an append_entries as a correct follower would."""
         log, success = self.logs[append.dest], self.matches(append)
+        self.has_mismatched |= not success
         if success:
             self.accepted.append(append)
             for offset, entry in enumerate(append.body["entries"], append.prev_index):
@@ -222,9 +229,7 @@ class Peers:
         if isinstance(in_reply_to := sent.body.get("in_reply_to"), int | float):
             self.replies[sent.dest, in_reply_to].append(sent)
         if len(self.sent) > MAX_RATE and sent.time - self.sent[-MAX_RATE].time < 1:
-            raise Stopped(
-                "failed", f"Message storm: {NODE} sent {MAX_RATE:,} messages in a second."
-            )
+            raise Stopped("storm", STORM)
         self._news.set()
 
     def _from_node(self, sent: Sent) -> Sent:

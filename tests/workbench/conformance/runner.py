@@ -178,7 +178,7 @@ def _decide(attempts: Sequence[Outcome]) -> Outcome | None:
         return passed[0]
     if len(undisturbed) < ATTEMPTS and len(attempts) < MAX_ATTEMPTS:
         return None
-    for result in "unsupported", "failed":
+    for result in "unsupported", "failed", "storm":
         if len(same := [each for each in attempts if each.result == result]) > 1:
             return _with_count(same[0], attempts) if result == "failed" else same[0]
     return (undisturbed or attempts)[-1]._replace(result="undecided")
@@ -255,7 +255,7 @@ def _outcome_of(error: Stopped | RunFailure, rule: Rule, script: Script, record:
                 + quote(script.received[-1][1])
             )
         else:
-            texts += _notes(script.dialect) if is_about_logs else ()
+            texts += _notes(script) if is_about_logs else ()
 
     culprit = stop.culprit.id if stop.culprit else None
     lines = transcript(record, script.dialect, script.adapter, culprit)
@@ -304,12 +304,13 @@ def _last_lines(log: Path) -> list[str]:
     return [f"The last lines of {NODE}'s log:", *quoted] if quoted else []
 
 
-def _notes(dialect: Dialect) -> Iterator[str]:
+def _notes(script: Script) -> Iterator[str]:
     """Yields what is unusual about the node's messages, and so could be the cause of a failure."""
+    dialect, rejection = script.dialect, "append_entries_res with success=false"
     imitated = f"The tests allow for that, and {NODE}'s peers do the same."
     if dialect.starts_with_own_term:
         yield f"At the start of its log, {NODE} sends its own term as prev_log_term. {imitated}"
-    if ("append_entries_res with success=false", "match_index") in dialect.examples:
+    if script.has_mismatched and (rejection, "match_index") in dialect.examples:
         yield (
             "In a peer's rejection, match_index is the start of the log. If n1 needs another value "
             "there, have an adapter's to_node set it."

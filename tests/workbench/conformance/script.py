@@ -47,7 +47,8 @@ MIN_PATIENCE = 6.0  # how long to wait for what must happen
 
 SAMPLE_COUNT = 6  # the most entries that one test may send
 KEY, FIRST_MSG_ID = 1, 500  # a msg_id must not look like an index
-NOT_FOUND = 20
+UNAVAILABLE, NOT_FOUND = 11, 20
+NO_SNAPSHOTS = f"The tests do not support snapshots. If {NODE} takes any, turn that off for them."
 
 Log = Sequence[int]
 Campaign = dict[str, Sent]  # a request_vote for each peer
@@ -391,6 +392,12 @@ class Script(Peers):
         with given():
             return await self.wins(voters, followers)
 
+    async def elect_until_serving(self) -> None:
+        """The node wins, and serves a write. So it will not refuse the next one as too early."""
+        with given():
+            await self.wins()
+            await self.succeeds(self.write(), because="all nodes have the entry")
+
     async def sends_to(self, peer: str) -> Append:
         """The node sends the peer another append_entries."""
         start = len(self.appends)
@@ -419,6 +426,7 @@ class Script(Peers):
         def progress() -> int:
             return sum(len(self.prev_indexes[peer]) for peer in peers)
 
+        await self._retry_while_refused(request)
         while missing := [peer for peer in peers if peer not in accepted()]:
             before = len(accepted()), progress()
             if not await self.wait(lambda: (len(accepted()), progress()) != before, self.patience):  # noqa: B023
@@ -426,15 +434,20 @@ class Script(Peers):
         return accepted()[peers[0]]
 
     def _not_replicated(self, request: Request, peer: str) -> Stopped:
+        unknown = [s for s in self.sent if s.dest == peer and s.body.get("type") not in [*FIELDS]]
+        if any(append.commit_index > len(self.logs[peer]) for append in self.appends):
+            for sent in unknown:
+                if values_in(sent.body) or "snap" in str(sent.body.get("type")).lower():
+                    text = f"{peer} lacks committed entries, but understands only append_entries."
+                    return refusal(f"{text} {NO_SNAPSHOTS}", sent)
         to_peer = [append for append in self.appends if append.dest == peer]
         if to_peer and not self.matches(to_peer[-1]):
             log = f"has the terms {self.logs[peer]}" if self.logs[peer] else "is empty"
             text = f"Expected a prev_log_index and prev_log_term that match: {peer}'s log {log}."
             return Stopped("failed", text, to_peer[-1])
         if not self.dialect.samples:  # it is not known yet how the node sends a write
-            for sent in self.sent:
-                is_unknown = sent.dest == peer and sent.body.get("type") not in [*FIELDS]
-                if is_unknown and values_in(sent.body):
+            for sent in unknown:
+                if values_in(sent.body):
                     return self.unknown_type(sent)
             latest = max(self.appends, key=lambda append: append.last_index)
             if latest.last_index > self.appends[0].last_index and not any(latest.values):
@@ -551,7 +564,23 @@ class Script(Peers):
     def replies_to(self, request: Request) -> list[Sent]:
         return self.replies[request.client, request.body["msg_id"]]
 
+    async def _retry_while_refused(self, request: Request) -> None:
+        """Repeats a request after error 11, and forgets that reply. A leader may not be ready."""
+        replies, deadline = self.replies_to(request), now() + self.campaign_patience
+
+        def is_in_log() -> bool:
+            return any(append.index_of(request) for append in self.appends)
+
+        while now() < deadline:
+            await self.wait(lambda: replies or is_in_log(), NEVER)
+            is_refused = [reply.body.get("code") for reply in replies] == [UNAVAILABLE]
+            if not is_refused or await self.wait(is_in_log, SLACK):
+                return
+            replies.clear()
+            self.send(request.client, request.body)
+
     async def succeeds(self, request: Request, because: str) -> None:
+        await self._retry_while_refused(request)
         name = f"{request.body['type']}_ok"
         await self.expect(lambda: self.replies_to(request), f"{name} ({because})")
         for reply in self.replies_to(request):

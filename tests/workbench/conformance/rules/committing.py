@@ -5,7 +5,7 @@ from __future__ import annotations
 from workbench.clock import now
 from workbench.conformance.adapter import FIELDS
 from workbench.conformance.dialect import values_in
-from workbench.conformance.peers import NODE, Stopped
+from workbench.conformance.peers import NODE, Request, Stopped
 from workbench.conformance.rules.replication import lead_and_lose
 from workbench.conformance.rules.rule import rule
 from workbench.conformance.script import NEVER, Script, given
@@ -42,7 +42,7 @@ async def leader_announces_the_commit(n1: Script) -> None:
 @rule(4, "5.3")
 async def entries_apply_once_and_in_order(n1: Script) -> None:
     """A node applies each committed entry once, in the order of the log."""
-    await n1.elect()
+    await n1.elect_until_serving()
     write = n1.write(reaching=[])
     await n1.assume_handled(0.02)  # without replies, a leader may soon step down
     cas = n1.cas(after=write)
@@ -93,17 +93,28 @@ async def reply_covers_only_its_request(n1: Script) -> None:
     await n1.does_not_succeed(write, "no follower has acknowledged the entry")
 
 
-@rule(4, "5.3")
+@rule(4, "5.3", nodes=5)
 async def resent_entry_counts_once(n1: Script) -> None:
-    """If a follower acknowledges the same entry in two replies, match_index moves once."""
+    """If a follower acknowledges the same entry in several replies, they count as one.
+
+    Set its match_index from the request, and count the followers whose match_index has reached the
+    entry. Do not add to an index or to a counter for each reply.
+    """
+
+    def is_resent(write: Request) -> bool:
+        return sum(each.dest == "n2" for each in n1.unanswered if each.index_of(write)) >= 3
+
     await n1.elect()
     first = n1.write(reaching=[])
-    await n1.wait(lambda: len(n1.unanswered) >= 6, NEVER)
+    await n1.wait(lambda: is_resent(first), NEVER)
     second = n1.write(reaching=[])
     await n1.pause()
     n1.answers = lambda append: not append.index_of(second)
-    n1.release("n2")
-    await n1.does_not_succeed(second, f"n2 has acknowledged only the write of {first.value}")
+    n1.release("n2", "n3")  # a match_index that grows with each reply now covers the second write
+    await n1.wait(lambda: is_resent(second), NEVER)
+    n1.answers = lambda append: append.dest == "n2" or not append.index_of(second)
+    n1.release("n2")  # a count of replies now reaches a majority
+    await n1.does_not_succeed(second, f"n3, n4 and n5 lack the write of {second.value}")
 
 
 @rule(4, "5.3")
@@ -294,9 +305,7 @@ async def reply_belongs_to_the_entry(n1: Script) -> None:
     """
     await lead_and_lose(n1, acknowledged_by=[])
     replaced = n1.requests[0]
-    await n1.elect()
-    with given():
-        await n1.succeeds(n1.write(), because="all nodes have the entry")
+    await n1.elect_until_serving()
     if not any(append.index_of(replaced) for append in n1.accepted if append.term == n1.term):
         await n1.does_not_succeed(replaced, "n3's entry has replaced it")
 
@@ -372,9 +381,8 @@ async def isolated_leader_serves_no_read(n1: Script) -> None:
 
     Put reads in the log, like writes. A lease would rely on clocks, and fails this test.
     """
-    await n1.elect()
+    await n1.elect_until_serving()
     with given():
-        await n1.succeeds(n1.write(), because="all nodes have the entry")
         n1.answers = lambda append: append.dest == "n2"
         earlier = await n1.sends_to("n3")
     read = n1.read()

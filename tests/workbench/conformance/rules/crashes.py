@@ -130,7 +130,7 @@ async def early_retry_is_applied_once(n1: Script) -> None:
 
     Both copies may be in the log, so look for a copy when applying an entry.
     """
-    await n1.elect()
+    await n1.elect_until_serving()
     first = n1.write(reaching=[])
     await n1.assume_handled(0.02)
     second = n1.write(reaching=[])

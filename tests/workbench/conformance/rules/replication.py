@@ -608,13 +608,13 @@ async def lead_and_lose(n1: Script, acknowledged_by: list[str]) -> None:
     """n1 leads, and sends three writes to n2. Then n3 leads term 100, and replaces them with one.
 
     So even if n1 appends a no-op in each term, its next write gets an index that it has used.
+    A leader may also hold the later writes back, because the first one is never committed.
     """
     await n1.elect()
-    writes = [n1.write(reaching=acknowledged_by) for _ in range(3)]
+    for write in [n1.write(reaching=acknowledged_by) for _ in range(3)]:
+        await n1.passes_on(write)
+    await n1.pause()
     with given():
-        for write in writes:
-            await (n1.replicates(write, "n2") if acknowledged_by else n1.passes_on(write))
-        await n1.pause()
         await n1.accepts("n3", term=100, prev=await n1.cut_off("n3", "n4", "n5"), entries=[100])
 
 
