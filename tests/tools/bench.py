@@ -58,11 +58,15 @@ class ProcessCluster:
     def __init__(self, command: list[str], size: int) -> None:
         pipe, null = subprocess.PIPE, subprocess.DEVNULL
         ids = [f"n{number}" for number in range(size)]
-        # Typed as Any, because mypy would otherwise require a None check on every use of a pipe.
-        self._nodes: dict[str, Any] = {
-            node_id: subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=null, bufsize=0)
-            for node_id in ids
-        }
+        try:
+            # Typed as Any, or mypy would require a None check on every use of a pipe.
+            self._nodes: dict[str, Any] = {
+                node_id: subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=null, bufsize=0)
+                for node_id in ids
+            }
+        except OSError as error:
+            hint = "--bin takes the path of an executable file."
+            raise SystemExit(f"cannot run {command[0]}: {error.strerror}. {hint}") from None
         self._unwritten = dict.fromkeys(ids, b"")  # input that the node has not accepted yet
         self._unfinished = dict.fromkeys(ids, b"")  # output since the node's last newline
         for node_id, node in self._nodes.items():
