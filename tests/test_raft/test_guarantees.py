@@ -50,7 +50,7 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
         f"{raft.MAX_TXN_LENGTH:,} operations and {raft.MAX_REPLY_SIZE / 1e3:g} kB",
         f"last {raft.SESSION_WINDOW / 1e6:g} MB of replies, which is about {writes // 1000},000",
         f"over {(raft.MAX_INTEGER_KEY - 1).bit_length()} bits",
-        f"sum of {raft.SNAPSHOT_THRESHOLD / 1e6:g} MB",
+        f"add {raft.SNAPSHOT_THRESHOLD / 1e6:g} MB",
         f"less than {raft.SEND_WINDOW / 1e3:g} kB",
         f"{8 * raft.SEND_WINDOW / 1e3:g} kbit/s, that takes over a second",
         f"{raft.MESSAGE_SIZE / 1e3:g} kB of entries",
