@@ -131,7 +131,8 @@ FINDINGS = [
         "never-ok", type="echo", outcomes=[TIMEOUTS], timeout=5.0, request=ECHO, expected=ECHO_OK
     ),
     example("never-ok", type="", is_running=True, outcomes=[], timeout=5.0),
-    example("low-availability", ok_fraction=0.5, outcomes=[TIMEOUTS], timeout=1.0),
+    example("low-availability", ok_fraction=0.8999, target=0.9, outcomes=[TIMEOUTS], timeout=1.0),
+    example("low-availability", ok_fraction=0.9, target=0.9, outcomes=[TIMEOUTS], timeout=1.0),
     example("many-failures", failures=7, total=41, outcomes=[TIMEOUTS], timeout=1.0),
     example("many-failures", failures=68, total=199, outcomes=OUTCOMES, timeout=1.0),
     example("failed-result", part="workload", entries=":lost [17]"),

@@ -34,6 +34,7 @@ from workbench.model.history import client_events, outcome
 from workbench.model.options import Options
 from workbench.model.record import Record
 from workbench.report.console import RED, Console
+from workbench.report.diagnostics.template import percent
 from workbench.run.runner import run_test
 from workbench.search.trial import describe, strict_failure_of
 from workbench.search.workers import CORES, Workers
@@ -239,7 +240,7 @@ def main(argv: list[str]) -> int:
         pace = 60 * ran / max(time.monotonic() - start, 0.001)
         # A low share means that the cluster was mostly unavailable, so the runs tested little.
         share = served / max(operations, 1)
-        done = f"{operations:,} operations, {share:.1%} served"
+        done = f"{operations:,} operations, {percent(share)} served"
         return f"{ran:,} of {args.seeds:,} seeds, {pace:,.0f} per minute, {done}"
 
     seeds = range(args.first, args.first + args.seeds)

@@ -11,6 +11,7 @@ from support.findings import RENDERING_FAILED
 from workbench.model import edn
 from workbench.model.finding import Code, Finding
 from workbench.report.diagnostics import TEMPLATES, anomalies, notes, protocol, raft, render
+from workbench.report.diagnostics.template import percent
 
 
 def test_each_code_has_exactly_one_template() -> None:
@@ -58,3 +59,11 @@ def test_a_message_missing_from_the_journal_is_not_quoted() -> None:
 def test_finding_that_cannot_be_rendered_still_shows_its_code() -> None:
     text = render(Finding("stale-read"), record_of([]))
     assert text.startswith("stale-read") and RENDERING_FAILED in text
+
+
+def test_a_percentage_is_not_rounded_to_all_to_none_or_to_its_target() -> None:
+    texts = [percent(fraction) for fraction in (0, 0.00002, 0.1234, 0.99996, 1)]
+    assert texts == ["0.0%", "0.002%", "12.3%", "99.996%", "100.0%"]
+    assert percent(0.996, decimals=0) == "99.6%"
+    texts = [percent(fraction, target=0.999) for fraction in (0.5, 0.99896, 0.999)]
+    assert texts == ["50.0%", "99.896%", "99.9%"]

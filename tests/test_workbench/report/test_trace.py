@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from support import ROOT
-from support.simulated import simulate
+from support.findings import find
+from support.simulated import findings, simulate
 from workbench.cli import flags
-from workbench.clock import MILLISECOND
+from workbench.clock import MILLISECOND, seconds
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
 from workbench.model.history import Op
@@ -20,7 +21,8 @@ from workbench.model.journal import Envelope, Journal
 from workbench.model.options import Options
 from workbench.model.record import Metadata, Record
 from workbench.report import witness
-from workbench.report.trace import Line, build_trace, format_message, format_trace
+from workbench.report.diagnostics import render
+from workbench.report.trace import Line, build_trace, format_failure, format_message, format_trace
 from workbench.run.runner import check_run
 
 # Sender, receiver, times of sending and arrival in ms (0 if it never arrives), body, and the fault
@@ -289,3 +291,23 @@ def test_only_the_messages_of_the_cited_operations_are_marked(tmp_path: Path) ->
     check_run(run)
     marked = [run.journal[id].type for id in sorted(witness.message_ids(run))]
     assert marked == ["write", "write_ok", "read", "error"]
+
+
+DROPS_ONE_REQUEST = """
+ids = iter(range(10**6))
+@node.on("generate")
+def generate(msg):
+    if (id := next(ids)) != 100:
+        node.reply(msg, {"type": "generate_ok", "id": id})
+"""
+
+
+def test_one_timeout_among_thousands_shows_in_the_share_and_in_the_trace(tmp_path: Path) -> None:
+    args = "-w unique-ids --rate 1000 --time-limit 3 --concurrency 4 --availability total"
+    run = simulate(tmp_path, DROPS_ONE_REQUEST, args)
+    assert render(find(findings(run), "low-availability"), run).startswith("Only 99.96% of")
+    (dropped,) = (call.request for call in run.calls.values() if not call.reply)
+    lines = format_failure(run)
+    (marked,) = (line.split()[1:] for line in lines if line.startswith("▶"))
+    assert marked == [seconds(dropped.sent_at), dropped.src, "→", "n0", "generate"]
+    assert any("omitted" in line for line in lines)

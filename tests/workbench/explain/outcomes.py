@@ -89,8 +89,8 @@ def never_ok(record: Record) -> Iterator[Finding]:
     for kind in sorted(kinds - ok_kinds - workload_of(record.options).may_all_fail):
         yield _never_ok_finding(record, [op for op in events if op.f == kind], kind)
     if ok_kinds and record.results and not record.validity("availability"):
-        details = {"ok_fraction": record.ok_fraction, **_failure_details(record, events)}
-        yield Finding("low-availability", details=details)
+        details = {"ok_fraction": record.ok_fraction, "target": record.options.availability}
+        yield Finding("low-availability", details=details | _failure_details(record, events))
 
 
 def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Finding:

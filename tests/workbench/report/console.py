@@ -19,6 +19,7 @@ from workbench.model.journal import show_json
 from workbench.model.protocol import Aborted, Message
 from workbench.model.record import Record
 from workbench.report.diagnostics import render
+from workbench.report.diagnostics.template import percent
 from workbench.report.roles import State, leader, parse_state
 from workbench.run import Observer
 from workbench.store.history import to_txt
@@ -185,7 +186,7 @@ class Progress(Observer):
         parts = [f"{seconds:.0f} of {self._record.options.time_limit:g} s", f"{total:,} operations"]
         if total and seconds:
             served = self._completions["ok"] + self._completions["rejected"]
-            parts += [f"{served / total:.0%} served", f"{total / seconds:,.1f}/s"]
+            parts += [f"{percent(served / total, decimals=0)} served", f"{total / seconds:,.1f}/s"]
         if self._latencies:
             parts.append(f"{milliseconds(median_low(self._latencies))} ms")
         if leadership := leader(self.states):

@@ -16,6 +16,7 @@ from workbench.model.record import Record
 from workbench.model.verdict import Results
 from workbench.report import witness
 from workbench.report.diagnostics import render, rendered
+from workbench.report.diagnostics.template import percent
 from workbench.store import run_files
 from workbench.workloads import workload_of
 
@@ -49,7 +50,7 @@ def summary(record: Record) -> list[str]:
         "  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
         for name, *cells in rows
     ]
-    lines.append(f"{served_fraction(ops):.1%} of operations were served. {table_legend(ops)}")
+    lines.append(f"{percent(served_fraction(ops))} of operations were served. {table_legend(ops)}")
     if messages_per_op := record.messages_per_op:
         lines.append(f"Servers exchanged {messages_per_op:,.2f} messages per operation.")
         if latencies := record.stable_latencies:

@@ -20,6 +20,7 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 from workbench.clock import seconds
+from workbench.model.finding import Finding
 from workbench.model.history import MAX_EXCERPT_CHARS, client_events, node_faults, shorten
 from workbench.model.journal import Envelope, Journal
 from workbench.model.record import Record
@@ -76,12 +77,12 @@ def format_failure(record: Record) -> list[str]:
     if record.metadata.early_end or record.validity("workload") is False:
         return format_trace(build_trace(record))
     lines = format_trace(failed_operation_trace(record))
-    heading = "An unsuccessful operation, and all messages sent while it was in flight:"
+    heading = f"An unsuccessful operation ({MARK}), and the messages sent while it was in flight:"
     return [heading, "", *lines] if 0 < len(lines) <= MAX_LINES else []
 
 
 def failed_operation_trace(record: Record) -> list[Line]:
-    """Returns a trace of all messages that were sent during one failed operation.
+    """Returns a trace of all messages that were sent during one failed operation, which is marked.
 
     Operations of a kind (:f) that never succeeded are preferred. Among the candidates, this picks
     the first whose trace fits into MAX_LINES, or else the one with the fewest messages.
@@ -91,14 +92,19 @@ def failed_operation_trace(record: Record) -> list[Line]:
     ok_kinds = {op.f for op in events if op.type == "ok"}
     failed = [op for op in events if op.type in ("fail", "info")]
     times = [message.sent_at for message in record.messages]
-    candidates = []
+    candidates = {}  # the messages, by the index of the completion
     for completion in [op for op in failed if op.f not in ok_kinds] or failed:
         start = record.operations[completion.index].start
         first, last = bisect_left(times, start), bisect_right(times, completion.time)
         if first < last:
-            candidates.append(record.messages[first:last])
-    messages = min(candidates, key=lambda candidate: max(len(candidate), MAX_LINES), default=[])
-    return build_trace(replace(record, journal=Journal(messages)))
+            candidates[completion.index] = record.messages[first:last]
+    if not candidates:
+        return []
+    index = min(candidates, key=lambda index: max(len(candidates[index]), MAX_LINES))
+    # As the witness of the first reason, the operation is never folded or omitted.
+    reason = Finding("low-availability", events=[index])
+    metadata = replace(record.metadata, checker_findings=[reason])
+    return build_trace(replace(record, journal=Journal(candidates[index]), metadata=metadata))
 
 
 def format_trace(lines: Sequence[Line]) -> list[str]:

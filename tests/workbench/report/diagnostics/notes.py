@@ -8,7 +8,7 @@ from workbench.clock import seconds
 from workbench.model.finding import Code
 from workbench.model.history import shorten
 from workbench.model.protocol import ERRORS
-from workbench.report.diagnostics.template import Fields, Template, case
+from workbench.report.diagnostics.template import Fields, Template, case, percent
 
 MAX_BODY_CHARS = 100
 MAX_ROUTE_LINES = 10
@@ -52,6 +52,12 @@ def _outcomes(fields: Fields) -> dict[str, Any]:
             kind == "error" and code not in {*ERROR_NAMES, ""} for _, kind, code, _ in outcomes
         ),
     }
+
+
+def _availability(fields: Fields) -> dict[str, Any]:
+    fraction, target = fields.details["ok_fraction"], fields.details.get("target") or 1
+    share = percent(fraction, target=target if fraction < target else 1)
+    return {"share": share, "is_at_target": fraction >= target, **_outcomes(fields)}
 
 
 def _route(fields: Fields) -> dict[str, Any]:
@@ -100,10 +106,11 @@ TEMPLATES: dict[Code, Template] = {
         cases={"first": Template("The cluster was slow to start serving")},
     ),
     "low-availability": Template(
-        "Only {ok_fraction:.1%} of operations succeeded, which is below --availability",
+        "Only {share} of operations succeeded, which is below --availability"
+        "<{is_at_target} once it is rounded to a 32-bit float, as in Maelstrom>",
         "{listed}",
         UNKNOWN_ERROR_HINT,
-        extra=_outcomes,
+        extra=_availability,
     ),
     "many-failures": Template(
         "{failures:,} of {total:,} operations {summary}", hint=UNKNOWN_ERROR_HINT, extra=_outcomes

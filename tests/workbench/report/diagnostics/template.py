@@ -80,6 +80,13 @@ def joined(items: Sequence[Any], conjunction: str = "and") -> str:
     return f"{', '.join(others)} {conjunction} {last}" if others else last
 
 
+def percent(fraction: float, decimals: int = 1, target: float = 1) -> str:
+    """Returns "93.1%", with more decimals if it would round down to 0% or up to `target`."""
+    while 0 < fraction < target and not 0 < round(fraction, decimals + 2) < target:
+        decimals += 1
+    return f"{round(fraction, decimals + 2):.{decimals}%}"
+
+
 def _entry(entry: Sequence[Any]) -> str:
     term, index = entry
     return f"{'an entry' if index == -math.inf else f'entry {index}'} of term {term}"

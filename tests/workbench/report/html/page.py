@@ -22,6 +22,7 @@ from workbench.model.record import Record
 from workbench.model.verdict import VERDICT_WORDS
 from workbench.report import summary, witness
 from workbench.report.diagnostics import headline, render
+from workbench.report.diagnostics.template import percent
 from workbench.report.drawing import PALETTE, tag
 from workbench.report.html import charts, diagram
 from workbench.store import run_files
@@ -165,7 +166,7 @@ def _statistics(record: Record, timeline: charts.Timeline) -> Iterator[str]:
     operations, metrics = timeline.operations, {}
     if operations:
         metrics["Operations"] = f"{len(operations):,}"
-        metrics["Served"] = f"{summary.served_fraction(operations):.1%}"
+        metrics["Served"] = percent(summary.served_fraction(operations))
     if record.messages_per_op is not None:
         metrics["Messages per operation"] = f"{record.messages_per_op:.2f}"
     for name, latency in record.stable_latencies.items():
