@@ -98,11 +98,13 @@ def failed_operation_trace(record: Record) -> list[Line]:
         first, last = bisect_left(times, start), bisect_right(times, completion.time)
         if first < last:
             candidates[completion.index] = record.messages[first:last]
-    if not candidates:
+    index = min(candidates, key=lambda index: max(len(candidates[index]), MAX_LINES), default=None)
+    if index is None or not (call := record.last_call_of(record.events[index])):
         return []
-    index = min(candidates, key=lambda index: max(len(candidates[index]), MAX_LINES))
     # As the witness of the first reason, the operation is never folded or omitted.
-    reason = Finding("low-availability", events=[index])
+    reason = Finding(
+        "low-availability", messages=[it.id for it in (call.request, call.reply) if it]
+    )
     metadata = replace(record.metadata, checker_findings=[reason])
     return build_trace(replace(record, journal=Journal(candidates[index]), metadata=metadata))
 
