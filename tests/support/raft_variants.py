@@ -495,14 +495,12 @@ ONE_BATCH_AT_A_TIME = {
     ),
     **before("self.replicate()", "self.propose(None)", depth=3),
 }
-OFTEN_REFUSES = {
-    **before('self.set_role("leader")', "self.ready_at = self.node.now() + 0.06"),
-    **before(
-        PROPOSE,
-        f'if self.node.now() < self.ready_at or {HAS_UNCOMMITTED}: raise RPCError(11, "busy")',
-        depth=3,
-    ),
+IF_EARLY = "if self.node.now() < self.elected_at + 0.06"
+REFUSES_AT_FIRST = {
+    **before("self.leader = self.node.node_id", "self.elected_at = self.node.now()"),
+    **before(PROPOSE, f'{IF_EARLY}: raise RPCError(11, "not ready")', depth=3),
 }
+OFTEN_REFUSES = REFUSES_AT_FIRST | {IF_EARLY: f"{IF_EARLY} or {HAS_UNCOMMITTED}"}
 LISTS_THE_MEMBERS = {
     **before(
         "self.send_heartbeats()\n\n    # Chapter 3",

@@ -13,6 +13,7 @@ import pytest
 from support import ROOT
 from support.raft_variants import (
     BUGS,
+    CLIENT,
     CORRECT,
     ENTRIES,
     OBSERVE_CANDIDATE,
@@ -94,6 +95,18 @@ def test_a_node_that_sends_a_snapshot_cannot_be_tested(snapshot: str, tmp_path: 
     )
     status, out = conformance(tmp_path, compacts, "--simulate --test lost-entries-are-resent")
     assert status == 255 and "do not support snapshots" in " ".join(out.split()), out
+
+
+def test_a_harmless_message_is_not_taken_for_a_snapshot(tmp_path: Path) -> None:
+    (tmp_path / "mine.py").write_text('HARMLESS = ["gossip"]')
+    gossip = before(CLIENT, 'self.node.broadcast({"type": "gossip", "op": op})')
+    args = "--simulate --test lost-entries-are-resent --adapter mine.py"
+    assert conformance(tmp_path, BUGS["lost-entries-are-resent"] | gossip, args)[0] == 1
+
+
+def test_a_missing_write_is_a_failure_if_earlier_ones_were_readable(tmp_path: Path) -> None:
+    bug = {'"op": op,': '"op": op if self.last_index < 3 else {},'}
+    assert conformance(tmp_path, bug, "--simulate --test leader-replicates")[0] == 1
 
 
 @pytest.mark.parametrize(

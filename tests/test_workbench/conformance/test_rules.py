@@ -8,7 +8,7 @@ import pytest
 
 from learn import simple_raft
 from learn.why import rules as why
-from support.raft_variants import BUGS, CORRECT, NARROW_BUGS, Edits, variant
+from support.raft_variants import BUGS, CORRECT, NARROW_BUGS, REFUSES_AT_FIRST, Edits, variant
 from workbench.conformance.adapter import Adapter
 from workbench.conformance.rules import RULES, Rule
 from workbench.conformance.runner import run_tests
@@ -83,6 +83,14 @@ def test_the_first_failure_of_a_mutant_names_its_rule(rule: why.SafetyRule, tmp_
     rules = RULES[: [each.name for each in RULES].index(expected) + 1]
     results = problems(tmp_path, dict([rule.mutants[simple_raft]]), rules)
     assert next(name for name in results if results[name] == "failed") == expected
+
+
+@pytest.mark.parametrize(
+    "name", ["next-index-is-reset", "half-does-not-commit", "resent-entry-counts-once"]
+)
+def test_refusing_the_first_write_hides_no_bug(name: str, tmp_path: Path) -> None:
+    rules = [rule for rule in RULES if rule.name in ("leader-replicates", name)]
+    assert problems(tmp_path, BUGS[name] | REFUSES_AT_FIRST, rules) == {name: "failed"}
 
 
 def test_an_old_match_index_is_not_blamed_on_next_index(tmp_path: Path) -> None:

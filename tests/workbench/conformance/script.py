@@ -11,6 +11,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import cache
 from typing import Any, TypeVar
 
 from workbench.clock import now
@@ -48,7 +49,6 @@ MIN_PATIENCE = 6.0  # how long to wait for what must happen
 SAMPLE_COUNT = 6  # the most entries that one test may send
 KEY, FIRST_MSG_ID = 1, 500  # a msg_id must not look like an index
 UNAVAILABLE, NOT_FOUND = 11, 20
-NO_SNAPSHOTS = f"The tests do not support snapshots. If {NODE} takes any, turn that off for them."
 
 Log = Sequence[int]
 Campaign = dict[str, Sent]  # a request_vote for each peer
@@ -426,7 +426,7 @@ class Script(Peers):
         def progress() -> int:
             return sum(len(self.prev_indexes[peer]) for peer in peers)
 
-        await self._retry_while_refused(request)
+        await self.retry_while_refused(request)
         while missing := [peer for peer in peers if peer not in accepted()]:
             before = len(accepted()), progress()
             if not await self.wait(lambda: (len(accepted()), progress()) != before, self.patience):  # noqa: B023
@@ -437,9 +437,15 @@ class Script(Peers):
         unknown = [s for s in self.sent if s.dest == peer and s.body.get("type") not in [*FIELDS]]
         if any(append.commit_index > len(self.logs[peer]) for append in self.appends):
             for sent in unknown:
-                if values_in(sent.body) or "snap" in str(sent.body.get("type")).lower():
-                    text = f"{peer} lacks committed entries, but understands only append_entries."
-                    return refusal(f"{text} {NO_SNAPSHOTS}", sent)
+                name = str(sent.body.get("type"))
+                may_hold_state = values_in(sent.body) and name not in self.adapter.harmless
+                if may_hold_state or "snap" in name.lower():
+                    return refusal(
+                        f"{peer} lacks committed entries, but understands only append_entries. The "
+                        "tests do not support snapshots, so turn them off. If this message is not "
+                        "one, put its type in an adapter's HARMLESS.",
+                        sent,
+                    )
         to_peer = [append for append in self.appends if append.dest == peer]
         if to_peer and not self.matches(to_peer[-1]):
             log = f"has the terms {self.logs[peer]}" if self.logs[peer] else "is empty"
@@ -450,7 +456,8 @@ class Script(Peers):
                 if values_in(sent.body):
                     return self.unknown_type(sent)
             latest = max(self.appends, key=lambda append: append.last_index)
-            if latest.last_index > self.appends[0].last_index and not any(latest.values):
+            is_readable = any(any(append.values) for append in self.appends)
+            if latest.last_index > self.appends[0].last_index and not is_readable:
                 return refusal(
                     f"The tests cannot find the written value, {request.value}, in these entries. "
                     "Have an adapter's from_node decode them, and its to_node encode them again.",
@@ -564,7 +571,7 @@ class Script(Peers):
     def replies_to(self, request: Request) -> list[Sent]:
         return self.replies[request.client, request.body["msg_id"]]
 
-    async def _retry_while_refused(self, request: Request) -> None:
+    async def retry_while_refused(self, request: Request) -> None:
         """Repeats a request after error 11, and forgets that reply. A leader may not be ready."""
         replies, deadline = self.replies_to(request), now() + self.campaign_patience
 
@@ -580,7 +587,7 @@ class Script(Peers):
             self.send(request.client, request.body)
 
     async def succeeds(self, request: Request, because: str) -> None:
-        await self._retry_while_refused(request)
+        await self.retry_while_refused(request)
         name = f"{request.body['type']}_ok"
         await self.expect(lambda: self.replies_to(request), f"{name} ({because})")
         for reply in self.replies_to(request):
@@ -613,11 +620,11 @@ class Script(Peers):
     async def passes_on(self, request: Request) -> Sent | None:
         """Returns the message in which the node sends a write to a peer, if it does that soon."""
 
-        def find() -> Sent | None:
-            to_peers = (sent for sent in self.sent if sent.dest in self.peers)
-            return next((sent for sent in to_peers if request.value in values_in(sent.body)), None)
+        @cache  # each new message starts another search through all of them
+        def carries_it(sent: Sent) -> bool:
+            return sent.dest in self.peers and request.value in values_in(sent.body)
 
-        return await self.wait(find, NEVER)
+        return await self.wait(lambda: next(filter(carries_it, self.sent), None), NEVER)
 
     async def serves_forwarded(self, forwarded: Sent) -> bool:
         """Returns whether the leader answers such a write from n2 with a plain write_ok to n2."""

@@ -23,7 +23,8 @@ async def majority_commits(n1: Script) -> None:
 async def half_does_not_commit(n1: Script) -> None:
     """A leader applies an entry and replies only once more than half of all nodes have it."""
     await n1.elect()
-    await n1.does_not_succeed(n1.write(reaching=["n2"]), "only two of four nodes have the entry")
+    await n1.retry_while_refused(write := n1.write(reaching=["n2"]))
+    await n1.does_not_succeed(write, "only two of four nodes have the entry")
 
 
 @rule(4, "5.3")
@@ -105,12 +106,13 @@ async def resent_entry_counts_once(n1: Script) -> None:
         return sum(each.dest == "n2" for each in n1.unanswered if each.index_of(write)) >= 3
 
     await n1.elect()
-    first = n1.write(reaching=[])
+    await n1.retry_while_refused(first := n1.write(reaching=[]))
     await n1.wait(lambda: is_resent(first), NEVER)
     second = n1.write(reaching=[])
     await n1.pause()
     n1.answers = lambda append: not append.index_of(second)
     n1.release("n2", "n3")  # a match_index that grows with each reply now covers the second write
+    await n1.retry_while_refused(second)
     await n1.wait(lambda: is_resent(second), NEVER)
     n1.answers = lambda append: append.dest == "n2" or not append.index_of(second)
     n1.release("n2")  # a count of replies now reaches a majority

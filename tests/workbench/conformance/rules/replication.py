@@ -611,7 +611,8 @@ async def lead_and_lose(n1: Script, acknowledged_by: list[str]) -> None:
     A leader may also hold the later writes back, because the first one is never committed.
     """
     await n1.elect()
-    for write in [n1.write(reaching=acknowledged_by) for _ in range(3)]:
+    await n1.retry_while_refused(n1.write(reaching=acknowledged_by))
+    for write in [n1.write(reaching=acknowledged_by) for _ in range(2)]:
         await n1.passes_on(write)
     await n1.pause()
     with given():
