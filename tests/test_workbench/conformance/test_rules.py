@@ -46,6 +46,8 @@ def test_a_correct_raft_passes(name: str, tmp_path: Path) -> None:
     rules = [
         rule for rule in RULES if rule.chapter < 5 or "counter" not in name
     ]  # it has no retries
+    if name.endswith(", with a no-op"):  # in chapter 2 it never leads, and so equals its twin
+        rules = [rule for rule in rules if rule.chapter > 2]
     assert problems(tmp_path, CORRECT[name], rules) == {}
 
 
