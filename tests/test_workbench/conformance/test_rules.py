@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -29,6 +30,13 @@ FIRST_FAILURES = {
     "term-before-length": "earlier-last-term-is-refused",
     "commit-current-term": "old-entry-is-not-committed-by-counting",
 }
+
+
+@pytest.fixture(autouse=True)
+def keep_attempts_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """These tests create and delete thousands of small folders, which is slow on a disk."""
+    folder = "/dev/shm" if os.access("/dev/shm", os.W_OK) else str(tmp_path)
+    monkeypatch.setattr("tempfile.tempdir", folder)
 
 
 def problems(folder: Path, edits: Edits, rules: list[Rule] = RULES) -> dict[str, str]:
