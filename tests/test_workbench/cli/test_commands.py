@@ -24,7 +24,7 @@ from support.findings import codes, find, matches, saved_findings
 from support.terminal import ENVIRONMENT, maelstrom, runnable, started
 from workbench import explain
 from workbench.checkers.overall import stats
-from workbench.cli import check, flags, report
+from workbench.cli import check, flags, report, serve
 from workbench.cli import main as cli
 from workbench.clock import MILLISECOND, SECOND
 from workbench.explain.node_bugs import errors_in_logs
@@ -75,6 +75,8 @@ def test_valid_run_exits_with_0_and_writes_its_files(folder: Path) -> None:
     assert status == 0 and out.endswith(VALID_ENDING)
     latest = folder / "store" / "latest"
     assert latest.resolve() == (folder / "store" / "lin-kv" / "latest").resolve()
+    assert latest.resolve() == (folder / "store" / "current").resolve()
+    assert serve.runs(folder / "store") == [latest.resolve()]
     assert f"The results are in {latest.resolve().relative_to(folder)}" in out
     files = {path.name for path in latest.iterdir()}
     assert files == {"history.edn", "history.txt", "jepsen.log", "node-logs", "results.edn"}

@@ -1,6 +1,7 @@
 """Reads and writes the files of a run.
 
-As in Jepsen, each run gets a folder store/<workload>/<time>/, and `latest` links to the newest:
+As in Jepsen, each run gets a folder store/<workload>/<time>/. The links store/latest,
+store/current and store/<workload>/latest point to the newest. A run has these files:
 
     history.edn, history.txt   the history (see `store.history`)
     results.edn                the checkers' results

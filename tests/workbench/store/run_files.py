@@ -70,8 +70,9 @@ def start_time(name: str) -> str:
 
 
 def link_latest(folder: Path) -> None:
-    """Points store/latest and store/<workload>/latest at a run, if symlinks are supported."""
-    for link in folder.parent / "latest", folder.parent.parent / "latest":
+    """Points Maelstrom's three links to the newest run at this one, if symlinks are supported."""
+    store = folder.parent.parent
+    for link in folder.parent / "latest", store / "latest", store / "current":
         # Replace the link atomically, because concurrent runs may race here.
         temporary = link.with_name(f".{folder.name}-latest")
         try:
