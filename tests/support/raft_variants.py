@@ -452,6 +452,7 @@ APPEND_NO_OP = 'self.log.append({"term": self.term, "op": {}, "request_id": ""})
 HAS_NO_OP = before("self.term = 0", "self.appends_no_op = True")
 NO_OP = HAS_NO_OP | before("self.send_heartbeats()\n\n    # Chapter 3", APPEND_NO_OP)
 SKIPPED_NO_OP = HAS_NO_OP | before('self.set_role("leader")', APPEND_NO_OP)
+ONE_ENTRY = {"MAX_ENTRIES = 20": "MAX_ENTRIES = 1"}
 SHORT_TIMEOUTS = {
     "ELECTION_TIMEOUT = 2.0": "ELECTION_TIMEOUT = 0.15",
     "HEARTBEAT_INTERVAL = 0.5": "HEARTBEAT_INTERVAL = 0.05",
@@ -478,7 +479,7 @@ WAITS_FOR_ITS_NO_OP = {
     **HAS_NO_OP,
     "\n\n    # Chapter 3": f"; {APPEND_NO_OP}; self.advance_commit_index()\n\n    # Chapter 3",
     "TICK = 0.04": "TICK = 0.2",
-    "MAX_ENTRIES = 20": "MAX_ENTRIES = 1",
+    **ONE_ENTRY,
     **before(
         PROPOSE,
         'if self.log[self.commit_index]["term"] < self.term: raise RPCError(11, "not ready")',
@@ -501,6 +502,12 @@ REFUSES_AT_FIRST = {
     **before(PROPOSE, f'{IF_EARLY}: raise RPCError(11, "not ready")', depth=3),
 }
 OFTEN_REFUSES = REFUSES_AT_FIRST | {IF_EARLY: f"{IF_EARLY} or {HAS_UNCOMMITTED}"}
+REFUSES_FOR_LONG = REFUSES_AT_FIRST | {IF_EARLY: IF_EARLY.replace("0.06", "5")}
+STICKY_FOR_A_WHILE = {  # it ignores candidates for the shortest election timeout (section 6)
+    **before("self.node = node", "self.sticky_until = 0.0"),
+    **before(NO_PREVIOUS, "self.sticky_until = self.node.now() + ELECTION_TIMEOUT"),
+    **before(OBSERVE_CANDIDATE, "if self.leader and self.node.now() < self.sticky_until: return"),
+}
 LISTS_THE_MEMBERS = {
     **before(
         "self.send_heartbeats()\n\n    # Chapter 3",
@@ -566,7 +573,7 @@ DESIGNS: dict[str, Edits] = {
     },
     "campaigns at once": {"node.on_init(self.reset_election_timer)": ""},
     "one entry with each heartbeat": {
-        "MAX_ENTRIES = 20": "MAX_ENTRIES = 1",
+        **ONE_ENTRY,
         "self.replicate()": "pass",
         RETRY: BACK_UP,
     },
@@ -584,9 +591,64 @@ CORRECT: dict[str, Edits] = {
         | {"TICK = 0.04": "TICK = 0.5", RETRY: BACK_UP},
         "refuses clients at first, and while an entry is uncommitted": OFTEN_REFUSES,
         "appends a batch once the previous one is committed": ONE_BATCH_AT_A_TIME,
+        "refuses clients for long, and ignores candidates for a while": REFUSES_FOR_LONG
+        | STICKY_FOR_A_WHILE,
+        "commits an old entry that all nodes have": before(
+            "is_from_this_term = ", "self.commit_index = max(self.commit_index, min(indexes))"
+        ),
         "repeats a vote without resetting its timer": {
             "if granted:": "if granted and not self.voted_for:"
         },
         "starts each term with a list of the members": LISTS_THE_MEMBERS,
     }.items()
+}
+
+# Correct styles, each with the tests whose bug it could hide from a script
+HIDING_STYLES: dict[str, tuple[Edits, list[str]]] = {
+    "refuses at first": (
+        REFUSES_AT_FIRST,
+        [
+            "next-index-is-reset",
+            "half-does-not-commit",
+            "reply-covers-only-its-request",
+            "resent-entry-counts-once",
+            "rejection-acknowledges-nothing",
+            "match-index-is-reset",
+            "late-reply-acknowledges-nothing",
+            "new-entry-does-not-commit-an-old-one",
+            "replaced-write-does-not-succeed",
+            "follower-relays-the-reply",
+            "retry-is-applied-once",
+        ],
+    ),
+    "refuses for long": (
+        REFUSES_FOR_LONG | {BACK_UP: "self.next_index[peer] = max(1, prev_index)"},
+        ["lost-entries-are-resent", "later-term-in-a-reply-deposes"],
+    ),
+    "often refuses": (OFTEN_REFUSES, ["reply-covers-only-its-request"]),
+    "waits for its no-op": (
+        WAITS_FOR_ITS_NO_OP,
+        ["rejection-acknowledges-nothing", "late-reply-acknowledges-nothing"],
+    ),
+    "one batch at a time": (
+        ONE_BATCH_AT_A_TIME,
+        ["next-index-is-reset", "match-index-is-reset", "late-reply-acknowledges-nothing"],
+    ),
+    "a no-op, and one entry in a message": (
+        NO_OP | ONE_ENTRY,
+        ["old-entry-is-not-committed-by-counting", "new-entry-does-not-commit-an-old-one"],
+    ),
+    "a skipped no-op, and one entry in a message": (
+        SKIPPED_NO_OP | ONE_ENTRY,
+        ["old-entry-is-not-committed-by-counting", "new-entry-does-not-commit-an-old-one"],
+    ),
+    "sends only with rare heartbeats": (
+        DESIGNS["long timeouts"] | DESIGNS["one entry with each heartbeat"],
+        ["late-refusal-wins-no-term", "resent-entry-counts-once", "follower-relays-the-reply"],
+    ),
+    "short timeouts": (SHORT_TIMEOUTS, ["forwarded-write-does-not-fail"]),
+    "sticky for a while": (
+        STICKY_FOR_A_WHILE,
+        ["new-role-keeps-the-vote", "follower-keeps-its-vote"],
+    ),
 }

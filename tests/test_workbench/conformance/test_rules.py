@@ -9,7 +9,16 @@ import pytest
 
 from learn import simple_raft
 from learn.why import rules as why
-from support.raft_variants import BUGS, CORRECT, NARROW_BUGS, REFUSES_AT_FIRST, Edits, variant
+from support.raft_variants import (
+    BUGS,
+    CORRECT,
+    HIDING_STYLES,
+    NARROW_BUGS,
+    NO_OP,
+    ONE_BATCH_AT_A_TIME,
+    Edits,
+    variant,
+)
 from workbench.conformance.adapter import Adapter
 from workbench.conformance.rules import RULES, Rule
 from workbench.conformance.runner import run_tests
@@ -96,11 +105,25 @@ def test_the_first_failure_of_a_mutant_names_its_rule(rule: why.SafetyRule, tmp_
 
 
 @pytest.mark.parametrize(
-    "name", ["next-index-is-reset", "half-does-not-commit", "resent-entry-counts-once"]
+    ("style", "name"),
+    [(style, name) for style, (_, names) in HIDING_STYLES.items() for name in names],
 )
-def test_refusing_the_first_write_hides_no_bug(name: str, tmp_path: Path) -> None:
+def test_a_correct_style_hides_no_bug(style: str, name: str, tmp_path: Path) -> None:
+    edits, _ = HIDING_STYLES[style]
     rules = [rule for rule in RULES if rule.name in ("leader-replicates", name)]
-    assert problems(tmp_path, BUGS[name] | REFUSES_AT_FIRST, rules) == {name: "failed"}
+    for bug in BUGS[name], *(bug for test, bug in NARROW_BUGS.values() if test == name):
+        assert not bug.keys() & edits.keys()
+        assert problems(tmp_path, edits | bug, rules) == {name: "failed"}
+
+
+def test_batches_and_no_ops_do_not_hide_a_reply_by_index(tmp_path: Path) -> None:
+    name = "reply-belongs-to-the-entry"
+    rules = [rule for rule in RULES if rule.name in ("leader-replicates", name)]
+    # The style replaces the line at which the bug notes each index, so the batch must do that.
+    ids = '{len(self.log) + i: entry["request_id"] for i, entry in enumerate(self.batch)}'
+    edits = {"self.log += self.batch": f"self.ids = {ids} | self.ids; self.log += self.batch"}
+    edits = BUGS[name] | ONE_BATCH_AT_A_TIME | NO_OP | edits
+    assert problems(tmp_path, edits, rules) == {name: "failed"}
 
 
 def test_an_old_match_index_is_not_blamed_on_next_index(tmp_path: Path) -> None:

@@ -41,7 +41,7 @@ from workbench.model.record import Record
 from workbench.run.simulation import SimulatedNode
 
 # In seconds
-NEVER = 1.5  # how long to watch for what must not happen
+NEVER = 1.5  # how long to watch, at least, for what must not happen
 PAUSE = 0.05  # lets a node with a thread for each message finish with one before the next
 SLACK = 0.3  # by which a busy machine may delay a message
 MIN_PATIENCE = 6.0  # how long to wait for what must happen
@@ -87,6 +87,11 @@ class Script(Peers):
         """Seconds in which a node does anything, including an election that is due."""
         return max(MIN_PATIENCE, 2.2 * (self.dialect.timeout or 0))
 
+    @property
+    def watch_time(self) -> float:
+        """Seconds in which a leader shows its state, even if it sends only with each heartbeat."""
+        return max(NEVER, self.dialect.timeout or 0)
+
     async def expect(
         self, find: Callable[[], Found | None], what: str, seconds: float = 0
     ) -> Found:
@@ -96,9 +101,13 @@ class Script(Peers):
             raise Stopped("failed", f"Expected {what}, but waited {seconds:.0f} s in vain.")
         return found
 
+    async def wait_in_term(self, condition: Callable[[], object]) -> None:
+        """Waits for a state that not every correct node reaches, or until the node campaigns."""
+        await self.wait(lambda: condition() or self.unexpected_campaign(), self.patience)
+
     async def never(self, find: Callable[[], Iterable[Sent]], what: str, because: str) -> None:
-        """Fails if find() yields a message before the node's next campaign, or within NEVER."""
-        await self.wait(lambda: any(find()) or self.unexpected_campaign(), NEVER)
+        """Fails if find() yields a message within `watch_time`. A campaign ends the watch."""
+        await self.wait(lambda: any(find()) or self.unexpected_campaign(), self.watch_time)
         for culprit in find():
             raise self.violation(f"Expected no {what}: {because}.", culprit)
 
@@ -165,13 +174,31 @@ class Script(Peers):
             raise self.violation(f"Expected vote_granted=false: {because}.", reply)
         return reply
 
+    async def keeps_its_vote(self, rival: str, because: str) -> None:
+        """The node does not vote for a rival in this term, although that keeps asking.
+
+        One request is not enough: the node may ignore it while it has a leader (section 6).
+        """
+
+        def votes() -> list[Sent]:
+            return [s for s in self.sent if s.dest == rival and s.body.get("vote_granted")]
+
+        deadline = now() + self.patience
+        while now() < deadline and not (votes() or self.unexpected_campaign()):
+            self.send(rival, self._request_vote_body(rival, self.term))
+            await self.pause()
+        for vote in votes():
+            raise self.violation(f"Expected vote_granted=false: {because}.", vote)
+
     async def request_vote(self, candidate: str, term: int, log: Log = ()) -> Sent | None:
         """Asks for the node's vote. Returns the reply, or None if it ignores the request."""
         seconds = NEVER if self._may_ignore_votes else self.patience
+        return await self._ask(candidate, self._request_vote_body(candidate, term, log), seconds)
+
+    def _request_vote_body(self, candidate: str, term: int, log: Log = ()) -> Body:
         last = _end(log, self.dialect.empty_in_votes)
         body = {"type": "request_vote", "term": term, "candidate_id": candidate}
-        body |= {"last_log_index": last.at, "last_log_term": last.term}
-        return await self._ask(candidate, body, seconds)
+        return body | {"last_log_index": last.at, "last_log_term": last.term}
 
     # A peer as the leader
 
@@ -398,6 +425,16 @@ class Script(Peers):
             await self.wins()
             await self.succeeds(self.write(), because="all nodes have the entry")
 
+    async def extends_its_log(self, length: int) -> None:
+        """Has a new leader append an entry of its own term to a log of this length.
+
+        That is a write or a no-op: the node may refuse all writes until its no-op is committed.
+        """
+        await self._retry_until(
+            self.write(),
+            lambda: any(a.term == self.term and a.last_index > length for a in self.appends),
+        )
+
     async def sends_to(self, peer: str) -> Append:
         """The node sends the peer another append_entries."""
         start = len(self.appends)
@@ -493,7 +530,7 @@ class Script(Peers):
         """The node neither leads the latest term, nor appends a new write in an earlier one."""
         self.answers = lambda append: False
         await self.assume_handled()
-        write = self.write()
+        await self.retry_while_refused(write := self.write())
         await self.never(
             lambda: (a for a in self.appends if a.term == self.term or a.index_of(write)),
             "more append_entries",
@@ -571,17 +608,24 @@ class Script(Peers):
     def replies_to(self, request: Request) -> list[Sent]:
         return self.replies[request.client, request.body["msg_id"]]
 
+    def successes(self, *requests: Request) -> list[Sent]:
+        """Returns the replies that show that one of these requests was served."""
+        return [reply for each in requests for reply in self.replies_to(each) if _is_served(reply)]
+
     async def retry_while_refused(self, request: Request) -> None:
-        """Repeats a request after error 11, and forgets that reply. A leader may not be ready."""
+        """Waits until the leader sends a request's entry to a peer, or replies to its client.
+
+        A leader that is not ready may hold the request back, or reply with error 11. The client
+        then forgets that reply, and retries.
+        """
+        await self._retry_until(request, lambda: any(a.index_of(request) for a in self.appends))
+
+    async def _retry_until(self, request: Request, is_done: Callable[[], bool]) -> None:
         replies, deadline = self.replies_to(request), now() + self.campaign_patience
-
-        def is_in_log() -> bool:
-            return any(append.index_of(request) for append in self.appends)
-
-        while now() < deadline:
-            await self.wait(lambda: replies or is_in_log(), NEVER)
+        while now() < deadline and not self.unexpected_campaign():
+            await self.wait_in_term(lambda: replies or is_done())
             is_refused = [reply.body.get("code") for reply in replies] == [UNAVAILABLE]
-            if not is_refused or await self.wait(is_in_log, SLACK):
+            if not is_refused or await self.wait(is_done, SLACK):
                 return
             replies.clear()
             self.send(request.client, request.body)
@@ -610,10 +654,11 @@ class Script(Peers):
 
     async def does_not_succeed(self, request: Request, because: str) -> None:
         name = f"{request.body['type']}_ok"
-        await self.never(lambda: filter(_is_served, self.replies_to(request)), name, because)
+        await self.never(lambda: self.successes(request), name, because)
 
     async def does_not_fail(self, request: Request, because: str) -> None:
         """The client gets no definite error, which would say that the request has no effect."""
+        await self.wait(lambda: self.replies_to(request), self.patience)  # it may time out first
         what = "definite error (error 0 is indefinite)"
         await self.never(lambda: filter(_is_definite, self.replies_to(request)), what, because)
 
@@ -629,7 +674,7 @@ class Script(Peers):
     async def serves_forwarded(self, forwarded: Sent) -> bool:
         """Returns whether the leader answers such a write from n2 with a plain write_ok to n2."""
         msg_id = self.send("n2", as_from_n2(forwarded.own_body))
-        reply = await self._reply_to("n2", msg_id, NEVER)
+        reply = await self._reply_to("n2", msg_id, self.watch_time)
         plain = {"type": "write_ok", "in_reply_to": msg_id, "msg_id": None}
         return reply is not None and reply.own_body | {"msg_id": None} == plain
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from workbench.clock import now
 from workbench.conformance.adapter import FIELDS
 from workbench.conformance.dialect import values_in
-from workbench.conformance.peers import NODE, Request, Stopped
+from workbench.conformance.peers import NODE, Append, Request, Stopped
 from workbench.conformance.rules.replication import lead_and_lose
 from workbench.conformance.rules.rule import rule
-from workbench.conformance.script import NEVER, Script, given
+from workbench.conformance.script import Script, given
 
 
 @rule(4, "5.3", nodes=5)
@@ -79,19 +79,39 @@ async def follower_counts_once(n1: Script) -> None:
     await n1.does_not_succeed(write, "only n1 and n2 have the entry, of five nodes")
 
 
+async def only_replicated_writes_succeed(n1: Script, because: str) -> None:
+    """No write succeeds unless some follower has acknowledged its entry."""
+
+    def is_replicated(write: Request) -> bool:
+        return any(append.index_of(write) for append in n1.accepted)
+
+    await n1.never(
+        lambda: (ok for it in n1.requests for ok in n1.successes(it) if not is_replicated(it)),
+        "write_ok",
+        because,
+    )
+
+
 @rule(4, "5.3")
 async def reply_covers_only_its_request(n1: Script) -> None:
     """A reply acknowledges the entries that its request carried, and none that came later.
 
     Set match_index from the request's prev_log_index and entries, not from the log's length.
     """
-    await n1.elect(followers=[])
-    *_, write = (n1.write() for _ in range(30))  # more than may fit in one message
-    await n1.wait(lambda: any(append.index_of(n1.requests[0]) for append in n1.appends), NEVER)
+    await n1.elect_until_serving()
+    with given():
+        n1.answers = lambda append: append.dest == "n3"
+        earlier = await n1.sends_to("n2")
+    n1.answers = lambda append: False
+    first, *_, last = (n1.write() for _ in range(30))  # more than may fit in one message
+    await n1.retry_while_refused(first)
+    n1.answers = lambda append: append is earlier
+    n1.release("n2")
     await n1.pause()
-    n1.answers = lambda append: not append.index_of(write)
-    n1.release("n2", "n3")
-    await n1.does_not_succeed(write, "no follower has acknowledged the entry")
+    if not n1.successes(first):  # otherwise, more replies would hide that it succeeded too early
+        n1.answers = lambda append: not append.index_of(last)
+        n1.release("n2", "n3")
+    await only_replicated_writes_succeed(n1, "no follower has acknowledged the entry")
 
 
 @rule(4, "5.3", nodes=5)
@@ -103,17 +123,15 @@ async def resent_entry_counts_once(n1: Script) -> None:
     """
 
     def is_resent(write: Request) -> bool:
-        return sum(each.dest == "n2" for each in n1.unanswered if each.index_of(write)) >= 3
+        return sum(each.dest == "n2" for each in n1.unanswered if each.index_of(write)) >= 2
 
     await n1.elect()
-    await n1.retry_while_refused(first := n1.write(reaching=[]))
-    await n1.wait(lambda: is_resent(first), NEVER)
-    second = n1.write(reaching=[])
-    await n1.pause()
+    await n1.retry_while_refused(first := n1.write(reaching=["n4", "n5"]))
+    await n1.wait_in_term(lambda: is_resent(first))
+    await n1.retry_while_refused(second := n1.write(reaching=[]))
     n1.answers = lambda append: not append.index_of(second)
     n1.release("n2", "n3")  # a match_index that grows with each reply now covers the second write
-    await n1.retry_while_refused(second)
-    await n1.wait(lambda: is_resent(second), NEVER)
+    await n1.wait_in_term(lambda: is_resent(second) or n1.successes(second))
     n1.answers = lambda append: append.dest == "n2" or not append.index_of(second)
     n1.release("n2")  # a count of replies now reaches a majority
     await n1.does_not_succeed(second, f"n3, n4 and n5 lack the write of {second.value}")
@@ -125,9 +143,8 @@ async def commit_follows_the_majority(n1: Script) -> None:
 
     Sort the indexes as numbers, and take the lowest among the highest majority.
     """
-    await n1.elect()
+    await n1.elect_until_serving()
     with given():
-        n1.write()
         await n1.replicates(n1.write(), "n2", "n3")
         n1.answers = lambda append: append.dest == "n2"
         for write in [n1.write() for _ in range(8)]:  # so that n2's index has two digits
@@ -137,7 +154,20 @@ async def commit_follows_the_majority(n1: Script) -> None:
     await n1.pause()
     n1.answers = lambda append: not append.index_of(last)
     n1.release("n2")
+    await n1.retry_while_refused(last)
     await n1.does_not_succeed(last, "only n1 has the entry")
+
+
+async def commits_no_new_entry(n1: Script, because: str) -> None:
+    """n1 has inherited one entry, and commits none after it.
+
+    A no-op has no client, so only leader_commit shows that it was committed.
+    """
+    await n1.never(
+        lambda: n1.successes(*n1.requests) or [a for a in n1.appends if a.commit_index > 1],
+        f"write_ok, and no leader_commit that covers an entry of term {n1.term}",
+        because,
+    )
 
 
 @rule(4, "5.3")
@@ -146,29 +176,44 @@ async def rejection_acknowledges_nothing(n1: Script) -> None:
     with given():
         await n1.accepts("n2", term=100, entries=[100])
     await n1.elect(followers=[])
-    n1.answers = lambda append: append.dest == "n3" and not n1.matches(append)
-    await n1.does_not_succeed(n1.write(), "n3 has only rejected entries, and n2 is silent")
+    # n2 answers heartbeats. If n3 did, n1 would back up before it has a new entry to be rejected.
+    n1.answers = lambda append: (
+        (append.dest == "n2" and append.last_index <= 1)
+        or (append.dest == "n3" and append.last_index > 1 and not n1.matches(append))
+    )
+    n1.release("n2", "n3")
+    await n1.extends_its_log(1)
+    await commits_no_new_entry(n1, "n3 has only rejected entries, and n2 has none of that term")
 
 
-@rule(4, "5.3", nodes=5)
+async def lead_one_short_of_a_majority(n1: Script) -> None:
+    """After `lead_and_lose`, n1 leads again. Of seven nodes, three get its new entries."""
+    await n1.elect(followers=["n3", "n4"])
+    # n5 answers heartbeats, or n1 might step down before it is ready for a write.
+    n1.answers = lambda a: a.dest in ("n3", "n4") or (a.dest == "n5" and a.last_index <= 1)
+    n1.release("n5")
+    await n1.extends_its_log(1)
+
+
+@rule(4, "5.3", nodes=7)
 async def match_index_is_reset(n1: Script) -> None:
     """Each time a node becomes leader, match_index starts at zero."""
-    await lead_and_lose(n1, acknowledged_by=["n2"])
-    await n1.elect(followers=["n3"])
-    await n1.does_not_succeed(n1.write(), "n2 has acknowledged nothing in this term")
+    await lead_and_lose(n1, length=2)
+    await lead_one_short_of_a_majority(n1)
+    because = "only three of seven nodes have one, and n2 has acknowledged nothing in that term"
+    await commits_no_new_entry(n1, because)
 
 
-@rule(4, "5.1", nodes=5)
+@rule(4, "5.1", nodes=7)
 async def late_reply_acknowledges_nothing(n1: Script) -> None:
     """A leader ignores the reply to a request that it sent in an earlier term."""
-    await lead_and_lose(n1, acknowledged_by=[])
+    await lead_and_lose(n1, length=2, is_reply_delayed=True)
     first_term = n1.appends[0].term
-    await n1.elect(followers=["n3"])
-    write = n1.write()
-    await n1.pause()
-    n1.answers = lambda append: append.dest == "n3" or append.term == first_term
+    await lead_one_short_of_a_majority(n1)
+    n1.answers = lambda append: append.dest in ("n3", "n4") or append.term == first_term
     n1.release("n2")
-    await n1.does_not_succeed(write, f"n2 acknowledged the entries of term {first_term}, not this")
+    because = f"only three of seven nodes have one, and n2's reply is from term {first_term}"
+    await commits_no_new_entry(n1, because)
 
 
 async def serves_the_committed_write(n1: Script) -> None:
@@ -189,7 +234,31 @@ async def follower_applies_only_committed_entries(n1: Script) -> None:
     await serves_the_committed_write(n1)
 
 
+def acknowledges_no_new_entry(n1: Script, append: Append) -> bool:
+    """Whether the answer would be a rejection, or would cover only the entry that n1 inherited."""
+    return append.last_index <= 1 or not n1.matches(append)
+
+
+async def send_an_old_entry(n1: Script) -> None:
+    """n1 inherits an entry from n2, and backs up to send it to n3 and n4. n4's reply is delayed.
+
+    If n1 has a no-op, all its messages to n2 may carry that, so it takes n3 and n4 for a majority.
+    """
+    with given():
+        await n1.accepts("n2", term=100, entries=[100])
+    await n1.elect(followers=[])
+    n1.answers = lambda append: (
+        (append.dest in ("n2", "n3") and acknowledges_no_new_entry(n1, append))
+        or (append.dest == "n4" and not n1.matches(append))
+    )
+    n1.release("n2", "n3", "n4")
+    await n1.wait_in_term(lambda: 0 in n1.prev_indexes["n3"] & n1.prev_indexes["n4"])
+
+
 async def does_not_commit_the_old_entry(n1: Script) -> None:
+    """n4 replies too. n5 never does, because an entry that all nodes have is safe to commit."""
+    n1.answers = lambda append: append.dest != "n5" and acknowledges_no_new_entry(n1, append)
+    n1.release("n4")
     await n1.pause()
     n1.write()  # makes n1 send its commit index soon
     await n1.never(
@@ -206,12 +275,7 @@ async def old_entry_is_not_committed_by_counting(n1: Script) -> None:
     Figure 8 shows how a later leader could still replace an older entry. Such an entry is
     committed along with a newer one.
     """
-    with given():
-        await n1.accepts("n2", term=100, entries=[100])
-    await n1.elect(followers=[])
-    n1.answers = lambda append: append.dest in ("n2", "n3") and append.last_index <= 1
-    n1.release("n2", "n3")
-    await n1.wait(lambda: n1.logs["n3"], NEVER)
+    await send_an_old_entry(n1)
     await does_not_commit_the_old_entry(n1)
 
 
@@ -221,15 +285,8 @@ async def new_entry_does_not_commit_an_old_one(n1: Script) -> None:
 
     Check the term of the entry that is about to be committed, and not that of the last entry.
     """
-    with given():
-        await n1.accepts("n2", term=100, entries=[100])
-    await n1.elect(followers=[])
-    n1.answers = lambda append: append.dest == "n3" and not n1.matches(append)
-    n1.release("n3")
-    await n1.wait(lambda: any(a.dest == "n3" and n1.matches(a) for a in n1.unanswered), NEVER)
-    await n1.passes_on(n1.write())
-    n1.answers = lambda append: append.dest in ("n2", "n3") and append.last_index <= 1
-    n1.release("n2", "n3")
+    await send_an_old_entry(n1)
+    await n1.extends_its_log(1)
     await does_not_commit_the_old_entry(n1)
 
 
@@ -286,17 +343,26 @@ async def follower_commits_only_what_matches(n1: Script) -> None:
     await serves_the_committed_write(n1)
 
 
+async def append_unreplicated_writes(n1: Script) -> list[int]:
+    """n1 leads, and gets three writes that reach no follower. Returns the followers' log.
+
+    It takes three, because the no-ops of later terms may get the indexes of the first two.
+    """
+    await n1.elect_until_serving()
+    n1.write()  # if n1 appends one batch at a time, the three form the batch after this one
+    first, *_ = (n1.write(reaching=[]) for _ in range(3))
+    await n1.retry_while_refused(first)
+    await n1.pause()
+    return await n1.cut_off(*n1.peers)
+
+
 @rule(4, "8", nodes=5)
 async def replaced_write_does_not_succeed(n1: Script) -> None:
     """If another leader's entry replaces a write, its client gets no write_ok."""
-    await n1.elect()
-    writes = [n1.write(reaching=[]) for _ in range(2)]  # a no-op may replace the first
-    await n1.passes_on(writes[0])
-    log = await n1.cut_off(*n1.peers)
+    log = await append_unreplicated_writes(n1)
     with given():
         await n1.accepts("n2", term=100, prev=log, entries=[100, 100, 100], commit=len(log) + 3)
-    for write in writes:
-        await n1.does_not_succeed(write, "n2's entries have replaced it")
+    await only_replicated_writes_succeed(n1, "n2's entries have replaced it")
 
 
 @rule(4, "8", nodes=5)
@@ -305,11 +371,11 @@ async def reply_belongs_to_the_entry(n1: Script) -> None:
 
     Another leader may have replaced the entry that this node once put at that index.
     """
-    await lead_and_lose(n1, acknowledged_by=[])
-    replaced = n1.requests[0]
+    log = await append_unreplicated_writes(n1)
+    with given():
+        await n1.accepts("n3", term=100, prev=log, entries=[100])
     await n1.elect_until_serving()
-    if not any(append.index_of(replaced) for append in n1.accepted if append.term == n1.term):
-        await n1.does_not_succeed(replaced, "n3's entry has replaced it")
+    await only_replicated_writes_succeed(n1, "n3's entry has replaced it")
 
 
 @rule(4, "8", nodes=5)
@@ -356,7 +422,7 @@ async def follower_relays_the_reply(n1: Script) -> None:
     is_own_write = forwarded and (forwarded.src, forwarded.own_body.get("type")) == (NODE, "write")
     if not (forwarded and is_own_write and forwarded.own_body.get("msg_id") is not None):
         return
-    await n1.elect()  # to see whether, as the leader, it would reply to the follower
+    await n1.elect_until_serving()  # to see whether, as the leader, it would reply to the follower
     if not await n1.serves_forwarded(forwarded):
         return
     with given():

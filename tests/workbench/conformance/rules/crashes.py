@@ -121,7 +121,8 @@ async def retry_is_applied_once(n1: Script) -> None:
     campaign = await n1.elect(voters=["n3"], followers=["n2"])
     if campaign["n3"].body["last_log_term"] != term:
         raise Stopped("undecided", "n1 has lost its entries in the restart.", campaign["n3"])
-    await retry(f"the write of {first.value} was only a retry, and n1's log has the original")
+    for _ in range(2):  # n1 may refuse the first one, if it is not ready yet
+        await retry(f"the write of {first.value} was only a retry, and n1's log has the original")
 
 
 @rule(5, "8")

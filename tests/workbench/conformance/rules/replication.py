@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from workbench.clock import now
 from workbench.conformance.dialect import MAX_CLIENTS
-from workbench.conformance.peers import refusal
+from workbench.conformance.peers import Append, refusal
 from workbench.conformance.rules.rule import rule
-from workbench.conformance.script import NEVER, Script, given
+from workbench.conformance.script import Script, given
 
 
 @rule(3, "5.2", nodes=5, prerequisite=True)
@@ -295,7 +295,7 @@ async def new_role_keeps_the_vote(n1: Script) -> None:
     with given():
         await n1.campaigns()
         await n1.accepts("n2", term=n1.term)
-    await n1.refuses("n3", term=n1.term, because=f"n1 voted for itself in term {n1.term}")
+    await n1.keeps_its_vote("n3", because=f"n1 voted for itself in term {n1.term}")
 
 
 @rule(3, "5.2")
@@ -304,7 +304,7 @@ async def follower_keeps_its_vote(n1: Script) -> None:
     with given():
         await n1.votes_for("n2", term=100)
         await n1.accepts("n2", term=100)
-    await n1.refuses("n3", term=100, because="n1 has voted for n2 in term 100")
+    await n1.keeps_its_vote("n3", because="n1 has voted for n2 in term 100")
 
 
 @rule(3, "5.2")
@@ -318,10 +318,7 @@ async def leader_keeps_its_vote(n1: Script) -> None:
 async def stepping_down_keeps_the_vote(n1: Script) -> None:
     """A leader that steps down for lack of replies stays in its term, and so keeps its vote."""
     await n1.elect(voters=["n2"], followers=[])
-    term, because = n1.term, f"n1 voted for itself in term {n1.term}"
-    await n1.repeat_until_campaign(
-        lambda: n1.withholds_vote("n3", term, because=because), n1.patience
-    )
+    await n1.keeps_its_vote("n3", because=f"n1 voted for itself in term {n1.term}")
 
 
 @rule(3, "5.2")
@@ -454,7 +451,7 @@ async def leader_names_the_previous_entry(n1: Script) -> None:
     with given():
         await n1.accepts("n2", term=200, entries=[100, 200])
     await n1.elect()
-    n1.write()
+    await n1.retry_while_refused(n1.write())
     terms = {1: 100, 2: 200}
     await n1.never(
         lambda: (
@@ -504,8 +501,8 @@ async def next_index_stays_in_range(n1: Script) -> None:
     with given():
         await n1.accepts("n2", term=100, entries=[100])
     await n1.elect(followers=["n2"])
-    write = n1.write()
-    await n1.wait(lambda: len(n1.unanswered) >= 4, NEVER)
+    await n1.retry_while_refused(write := n1.write())
+    await n1.wait(lambda: len(n1.unanswered) >= 4, n1.watch_time)
     n1.answers = lambda append: True
     n1.release("n3")
     await n1.replicates(write, "n3")
@@ -515,6 +512,7 @@ async def next_index_stays_in_range(n1: Script) -> None:
 async def lost_entries_are_resent(n1: Script) -> None:
     """A leader retries until the follower has the entries, however many messages were lost."""
     await n1.elect(followers=["n2"])
+    await n1.retry_while_refused(n1.write())
     for _ in range(16):
         write = n1.write()
         await n1.pause(0.25)
@@ -604,24 +602,32 @@ async def deposed_leader_campaigns(n1: Script) -> None:
     await n1.campaigns()
 
 
-async def lead_and_lose(n1: Script, acknowledged_by: list[str]) -> None:
-    """n1 leads, and sends three writes to n2. Then n3 leads term 100, and replaces them with one.
+async def lead_and_lose(n1: Script, length: int, *, is_reply_delayed: bool = False) -> None:
+    """n1 leads, and brings n2's log to this length. Then n3 replaces n1's log with one entry.
 
-    So even if n1 appends a no-op in each term, its next write gets an index that it has used.
-    A leader may also hold the later writes back, because the first one is never committed.
+    n1 inherits those entries, because a leader that cannot commit may accept few writes or none.
+    This takes seven nodes: n1, n2 and n7 have the entries, and so would not vote for n3.
     """
-    await n1.elect()
-    await n1.retry_while_refused(n1.write(reaching=acknowledged_by))
-    for write in [n1.write(reaching=acknowledged_by) for _ in range(2)]:
-        await n1.passes_on(write)
+
+    def completes_the_log(append: Append) -> bool:
+        return append.dest == "n2" and n1.matches(append) and append.last_index >= length
+
+    with given():
+        await n1.accepts("n7", term=100, entries=[100] * length)
+    n1.logs["n2"] = [100] * (length - 1)
+    await n1.elect(followers=[])
+    n1.answers = lambda a: a.dest == "n2" and not (is_reply_delayed and completes_the_log(a))
+    n1.release("n2")
+    await n1.wait_in_term(lambda: any(map(completes_the_log, n1.appends)))
     await n1.pause()
     with given():
-        await n1.accepts("n3", term=100, prev=await n1.cut_off("n3", "n4", "n5"), entries=[100])
+        await n1.accepts("n3", term=200, entries=[200])
+    n1.logs.update(n4=[200], n5=[200])
 
 
-@rule(3, "5.3", nodes=5)
+@rule(3, "5.3", nodes=7)
 async def next_index_is_reset(n1: Script) -> None:
     """Each time a node becomes leader, next_index starts at the end of its log."""
-    await lead_and_lose(n1, acknowledged_by=["n2"])
-    await n1.wins(followers=["n3", "n4"])
+    await lead_and_lose(n1, length=3)
+    await n1.wins(followers=["n3", "n4", "n5"])
     await n1.sends_to("n2")  # n2's old next_index lies beyond the end of the log
