@@ -452,6 +452,9 @@ APPEND_NO_OP = 'self.log.append({"term": self.term, "op": {}, "request_id": ""})
 HAS_NO_OP = before("self.term = 0", "self.appends_no_op = True")
 NO_OP = HAS_NO_OP | before("self.send_heartbeats()\n\n    # Chapter 3", APPEND_NO_OP)
 SKIPPED_NO_OP = HAS_NO_OP | before('self.set_role("leader")', APPEND_NO_OP)
+LATE_NO_OP = HAS_NO_OP | {  # the first heartbeat does not carry it
+    "\n\n    # Chapter 3": f"; {APPEND_NO_OP}; self.advance_commit_index()\n\n    # Chapter 3"
+}
 ONE_ENTRY = {"MAX_ENTRIES = 20": "MAX_ENTRIES = 1"}
 SHORT_TIMEOUTS = {
     "ELECTION_TIMEOUT = 2.0": "ELECTION_TIMEOUT = 0.15",
@@ -476,8 +479,7 @@ BASE64 = {
     ),
 }
 WAITS_FOR_ITS_NO_OP = {
-    **HAS_NO_OP,
-    "\n\n    # Chapter 3": f"; {APPEND_NO_OP}; self.advance_commit_index()\n\n    # Chapter 3",
+    **LATE_NO_OP,
     "TICK = 0.04": "TICK = 0.2",
     **ONE_ENTRY,
     **before(
@@ -507,6 +509,17 @@ STICKY_FOR_A_WHILE = {  # it ignores candidates for the shortest election timeou
     **before("self.node = node", "self.sticky_until = 0.0"),
     **before(NO_PREVIOUS, "self.sticky_until = self.node.now() + ELECTION_TIMEOUT"),
     **before(OBSERVE_CANDIDATE, "if self.leader and self.node.now() < self.sticky_until: return"),
+}
+ADVANCE_NEXT = "self.next_index[peer] = self.match_index[peer] + 1"
+PIPELINES = {  # it sends all its entries without waiting for a reply (thesis, section 10.2.2)
+    f"{ON_REPLY}, REPLY_TIMEOUT)": (
+        f"{ON_REPLY}, REPLY_TIMEOUT)\n"
+        '        self.next_index[peer] += len(request["entries"])\n'
+        "        if self.next_index[peer] <= self.last_index: self.send_entries(peer)"
+    ),
+    ADVANCE_NEXT: "self.next_index[peer] = max(self.next_index[peer], last_sent_index + 1)",
+    "elif is_for_current_next_index:": "elif prev_index > self.match_index[peer]:",
+    BACK_UP: ADVANCE_NEXT,
 }
 LISTS_THE_MEMBERS = {
     **before(
@@ -593,6 +606,7 @@ CORRECT: dict[str, Edits] = {
         "appends a batch once the previous one is committed": ONE_BATCH_AT_A_TIME,
         "refuses clients for long, and ignores candidates for a while": REFUSES_FOR_LONG
         | STICKY_FOR_A_WHILE,
+        "pipelines a no-op and single entries": PIPELINES | NO_OP | ONE_ENTRY,
         "commits an old entry that all nodes have": before(
             "is_from_this_term = ", "self.commit_index = max(self.commit_index, min(indexes))"
         ),
@@ -603,7 +617,7 @@ CORRECT: dict[str, Edits] = {
     }.items()
 }
 
-# Correct styles, each with the tests whose bug it could hide from a script
+# Safe styles, each with the tests whose bug it could hide from a script
 HIDING_STYLES: dict[str, tuple[Edits, list[str]]] = {
     "refuses at first": (
         REFUSES_AT_FIRST,
@@ -642,9 +656,42 @@ HIDING_STYLES: dict[str, tuple[Edits, list[str]]] = {
         SKIPPED_NO_OP | ONE_ENTRY,
         ["old-entry-is-not-committed-by-counting", "new-entry-does-not-commit-an-old-one"],
     ),
+    "one request in flight": (
+        {
+            **before("self.leader = self.node.node_id", "self.resend_at = {}"),
+            **before(
+                SEND,
+                "if self.node.now() < self.resend_at.get(peer, 0): return",
+                "self.resend_at[peer] = self.node.now() + 1",
+            ),
+            **before("is_for_current_next_index = ", "self.resend_at[peer] = 0"),
+        },
+        ["rejection-acknowledges-nothing"],
+    ),
+    "a late no-op": (
+        LATE_NO_OP,
+        ["old-entry-is-not-committed-by-counting", "new-entry-does-not-commit-an-old-one"],
+    ),
+    "counts only acknowledgements of its own entries": (
+        {
+            "self.match_index[peer] = max": (
+                'if self.log[last_sent_index]["term"] == self.term: self.match_index[peer] = max'
+            ),
+            ADVANCE_NEXT: PIPELINES[ADVANCE_NEXT],
+        },
+        ["match-index-is-reset"],
+    ),
     "sends only with rare heartbeats": (
         DESIGNS["long timeouts"] | DESIGNS["one entry with each heartbeat"],
         ["late-refusal-wins-no-term", "resent-entry-counts-once", "follower-relays-the-reply"],
+    ),
+    "waits for each follower that is ahead of the commit index": (
+        before(
+            "is_from_this_term = ",
+            "ahead = [each for each in indexes if each > self.commit_index]",
+            "index = min([index, *ahead])",
+        ),
+        ["match-index-is-reset", "late-reply-acknowledges-nothing"],
     ),
     "short timeouts": (SHORT_TIMEOUTS, ["forwarded-write-does-not-fail"]),
     "sticky for a while": (

@@ -10,13 +10,16 @@ import pytest
 from learn import simple_raft
 from learn.why import rules as why
 from support.raft_variants import (
+    BACK_UP,
     BUGS,
     CORRECT,
     HIDING_STYLES,
     NARROW_BUGS,
     NO_OP,
+    ON_REPLY,
     ONE_BATCH_AT_A_TIME,
     Edits,
+    before,
     variant,
 )
 from workbench.conformance.adapter import Adapter
@@ -108,7 +111,7 @@ def test_the_first_failure_of_a_mutant_names_its_rule(rule: why.SafetyRule, tmp_
     ("style", "name"),
     [(style, name) for style, (_, names) in HIDING_STYLES.items() for name in names],
 )
-def test_a_correct_style_hides_no_bug(style: str, name: str, tmp_path: Path) -> None:
+def test_a_style_hides_no_bug(style: str, name: str, tmp_path: Path) -> None:
     edits, _ = HIDING_STYLES[style]
     rules = [rule for rule in RULES if rule.name in ("leader-replicates", name)]
     for bug in BUGS[name], *(bug for test, bug in NARROW_BUGS.values() if test == name):
@@ -123,6 +126,17 @@ def test_batches_and_no_ops_do_not_hide_a_reply_by_index(tmp_path: Path) -> None
     ids = '{len(self.log) + i: entry["request_id"] for i, entry in enumerate(self.batch)}'
     edits = {"self.log += self.batch": f"self.ids = {ids} | self.ids; self.log += self.batch"}
     edits = BUGS[name] | ONE_BATCH_AT_A_TIME | NO_OP | edits
+    assert problems(tmp_path, edits, rules) == {name: "failed"}
+
+
+def test_empty_probes_do_not_hide_a_counted_rejection(tmp_path: Path) -> None:
+    name = "rejection-acknowledges-nothing"
+    rules = [rule for rule in RULES if rule.name in ("leader-replicates", name)]
+    probes = 'if next_index - 1 > self.match_index[peer]: request["entries"] = []'
+    bug = "self.match_index[peer] = self.last_index; self.advance_commit_index()"
+    edits = before(f"self.node.rpc(peer, request, {ON_REPLY}", probes) | {
+        BACK_UP: f"{BACK_UP}; {bug}"
+    }
     assert problems(tmp_path, edits, rules) == {name: "failed"}
 
 

@@ -158,32 +158,41 @@ async def commit_follows_the_majority(n1: Script) -> None:
     await n1.does_not_succeed(last, "only n1 has the entry")
 
 
-async def commits_no_new_entry(n1: Script, because: str) -> None:
-    """n1 has inherited one entry, and commits none after it.
+async def commits_no_new_entry(n1: Script, length: int, because: str) -> None:
+    """n1 has inherited a log of this length, and commits no entry after those.
 
     A no-op has no client, so only leader_commit shows that it was committed.
     """
     await n1.never(
-        lambda: n1.successes(*n1.requests) or [a for a in n1.appends if a.commit_index > 1],
+        lambda: n1.successes(*n1.requests) or [a for a in n1.appends if a.commit_index > length],
         f"write_ok, and no leader_commit that covers an entry of term {n1.term}",
         because,
     )
+
+
+def must_back_up(n1: Script, append: Append, *empty_peers: str) -> bool:
+    """Whether this goes to one of these peers, which n1 has not yet sent the start of its log.
+
+    Such a peer is sure to reject it. A later message may fit by the time that it is answered.
+    """
+    return append.dest in empty_peers and 0 not in n1.prev_indexes[append.dest]
 
 
 @rule(4, "5.3")
 async def rejection_acknowledges_nothing(n1: Script) -> None:
     """A reply with success=false does not move match_index."""
     with given():
-        await n1.accepts("n2", term=100, entries=[100])
+        await n1.accepts("n2", term=100, entries=[100, 100])  # so that n3 can reject twice
     await n1.elect(followers=[])
     # n2 answers heartbeats. If n3 did, n1 would back up before it has a new entry to be rejected.
-    n1.answers = lambda append: (
-        (append.dest == "n2" and append.last_index <= 1)
-        or (append.dest == "n3" and append.last_index > 1 and not n1.matches(append))
-    )
+    n1.answers = lambda a: a.dest == "n2" if a.last_index <= 2 else must_back_up(n1, a, "n3")
     n1.release("n2", "n3")
-    await n1.extends_its_log(1)
-    await commits_no_new_entry(n1, "n3 has only rejected entries, and n2 has none of that term")
+    await n1.extends_its_log(2)
+    await n1.pause()
+    # n1 may send n3 no entries until it has a reply, so now n3 rejects heartbeats too.
+    n1.answers = lambda a: must_back_up(n1, a, "n3") or (a.dest == "n2" and a.last_index <= 2)
+    n1.release("n3")
+    await commits_no_new_entry(n1, 2, "n3 has only rejected entries, and n2 has none of that term")
 
 
 async def lead_one_short_of_a_majority(n1: Script) -> None:
@@ -201,7 +210,7 @@ async def match_index_is_reset(n1: Script) -> None:
     await lead_and_lose(n1, length=2)
     await lead_one_short_of_a_majority(n1)
     because = "only three of seven nodes have one, and n2 has acknowledged nothing in that term"
-    await commits_no_new_entry(n1, because)
+    await commits_no_new_entry(n1, 1, because)
 
 
 @rule(4, "5.1", nodes=7)
@@ -213,7 +222,7 @@ async def late_reply_acknowledges_nothing(n1: Script) -> None:
     n1.answers = lambda append: append.dest in ("n3", "n4") or append.term == first_term
     n1.release("n2")
     because = f"only three of seven nodes have one, and n2's reply is from term {first_term}"
-    await commits_no_new_entry(n1, because)
+    await commits_no_new_entry(n1, 1, because)
 
 
 async def serves_the_committed_write(n1: Script) -> None:
@@ -234,9 +243,12 @@ async def follower_applies_only_committed_entries(n1: Script) -> None:
     await serves_the_committed_write(n1)
 
 
-def acknowledges_no_new_entry(n1: Script, append: Append) -> bool:
-    """Whether the answer would be a rejection, or would cover only the entry that n1 inherited."""
-    return append.last_index <= 1 or not n1.matches(append)
+def acknowledge_only_the_old_entry(n1: Script, *peers: str) -> None:
+    """These peers acknowledge nothing after entry 1. n3 and n4, which lack it, make n1 back up."""
+    n1.answers = lambda append: (
+        must_back_up(n1, append, "n3", "n4") or (append.dest in peers and append.last_index <= 1)
+    )
+    n1.release(*n1.peers)
 
 
 async def send_an_old_entry(n1: Script) -> None:
@@ -247,18 +259,17 @@ async def send_an_old_entry(n1: Script) -> None:
     with given():
         await n1.accepts("n2", term=100, entries=[100])
     await n1.elect(followers=[])
-    n1.answers = lambda append: (
-        (append.dest in ("n2", "n3") and acknowledges_no_new_entry(n1, append))
-        or (append.dest == "n4" and not n1.matches(append))
-    )
-    n1.release("n2", "n3", "n4")
+    acknowledge_only_the_old_entry(n1, "n2", "n3")
     await n1.wait_in_term(lambda: 0 in n1.prev_indexes["n3"] & n1.prev_indexes["n4"])
+    await n1.pause()  # for the rejections that are under way
 
 
 async def does_not_commit_the_old_entry(n1: Script) -> None:
-    """n4 replies too. n5 never does, because an entry that all nodes have is safe to commit."""
-    n1.answers = lambda append: append.dest != "n5" and acknowledges_no_new_entry(n1, append)
-    n1.release("n4")
+    """n4 or n5 acknowledges it too. Not both: an entry that all nodes have is safe to commit."""
+    acknowledge_only_the_old_entry(n1, "n2", "n3", "n4")
+    if not n1.logs["n4"]:  # n1 has not sent the entry alone, but a heartbeat's reply may cover it
+        n1.logs["n5"] = [100]
+        acknowledge_only_the_old_entry(n1, "n2", "n3", "n5")
     await n1.pause()
     n1.write()  # makes n1 send its commit index soon
     await n1.never(

@@ -603,7 +603,7 @@ async def deposed_leader_campaigns(n1: Script) -> None:
 
 
 async def lead_and_lose(n1: Script, length: int, *, is_reply_delayed: bool = False) -> None:
-    """n1 leads, and brings n2's log to this length. Then n3 replaces n1's log with one entry.
+    """n1 leads, and gives n2 at least `length` entries. Then n3 replaces n1's log with one.
 
     n1 inherits those entries, because a leader that cannot commit may accept few writes or none.
     This takes seven nodes: n1, n2 and n7 have the entries, and so would not vote for n3.
@@ -619,10 +619,12 @@ async def lead_and_lose(n1: Script, length: int, *, is_reply_delayed: bool = Fal
     n1.answers = lambda a: a.dest == "n2" and not (is_reply_delayed and completes_the_log(a))
     n1.release("n2")
     await n1.wait_in_term(lambda: any(map(completes_the_log, n1.appends)))
+    await n1.extends_its_log(length)  # n1 may keep count only of the entries of its own term
     await n1.pause()
+    old_log = n1.logs["n2"]
     with given():
-        await n1.accepts("n3", term=200, entries=[200])
-    n1.logs.update(n4=[200], n5=[200])
+        await n1.accepts("n3", term=200, entries=[200], commit=1)
+    n1.logs["n2"] = old_log  # n3 has reached all the others
 
 
 @rule(3, "5.3", nodes=7)
