@@ -52,7 +52,7 @@ optional. The functions see your own names. See "Adapters" in tests/learn/README
   def from_node(body): return body                 # changes what your node sends to a peer
   def to_node(body, request, sender): return body  # changes a peer's request, or its reply"""
 NO_PROOF = """\
-That is no proof: one node cannot show a race or a missing fsync, and "never" means 1.5 s here.
+That is no proof: one node cannot show a race or a missing fsync, and "never" lasts only seconds.
 Test a whole cluster next."""
 
 
