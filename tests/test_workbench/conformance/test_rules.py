@@ -18,6 +18,7 @@ from support.raft_variants import (
     NO_OP,
     ON_REPLY,
     ONE_BATCH_AT_A_TIME,
+    RETRY,
     Edits,
     before,
     variant,
@@ -143,6 +144,13 @@ def test_empty_probes_do_not_hide_a_counted_rejection(tmp_path: Path) -> None:
 def test_an_old_match_index_is_not_blamed_on_next_index(tmp_path: Path) -> None:
     """One reply from n2 would derive a wrong next_index from it."""
     assert [*problems(tmp_path, BUGS["match-index-is-reset"])] == ["match-index-is-reset"]
+
+
+def test_backing_up_too_far_is_not_blamed_on_match_index(tmp_path: Path) -> None:
+    """The tutorial's Raft has this bug, and retries only with its next tick."""
+    names = "leader-replicates", "rejection-acknowledges-nothing"
+    edits = BUGS["next-index-stays-in-range"] | {RETRY: BACK_UP}
+    assert not problems(tmp_path, edits, [rule for rule in RULES if rule.name in names])
 
 
 def test_the_tests_are_in_the_order_of_their_chapters() -> None:

@@ -189,9 +189,9 @@ async def rejection_acknowledges_nothing(n1: Script) -> None:
     n1.release("n2", "n3")
     await n1.extends_its_log(2)
     await n1.pause()
-    # n1 may send n3 no entries until it has a reply, so now n3 rejects heartbeats too.
-    n1.answers = lambda a: must_back_up(n1, a, "n3") or (a.dest == "n2" and a.last_index <= 2)
-    n1.release("n3")
+    if not n1.has_mismatched:  # n1 sends n3 no entries until a heartbeat is answered
+        n1.answers = lambda a: must_back_up(n1, a, "n3") or (a.dest == "n2" and a.last_index <= 2)
+        n1.release("n3")
     await commits_no_new_entry(n1, 2, "n3 has only rejected entries, and n2 has none of that term")
 
 
