@@ -12,12 +12,14 @@ from learn.why import rules as why
 from support.raft_variants import (
     BACK_UP,
     BUGS,
+    COMMIT_ALONE,
     CORRECT,
     HIDING_STYLES,
     NARROW_BUGS,
     NO_OP,
     ON_REPLY,
     ONE_BATCH_AT_A_TIME,
+    ONE_ENTRY,
     RETRY,
     Edits,
     before,
@@ -150,6 +152,15 @@ def test_backing_up_too_far_is_not_blamed_on_match_index(tmp_path: Path) -> None
     """The tutorial's Raft has this bug, and retries only with its next tick."""
     names = "leader-replicates", "rejection-acknowledges-nothing"
     edits = BUGS["next-index-stays-in-range"] | {RETRY: BACK_UP}
+    assert not problems(tmp_path, edits, [rule for rule in RULES if rule.name in names])
+
+
+def test_a_burst_of_writes_causes_no_message_storm(tmp_path: Path) -> None:
+    """This leader sends one entry after each write, and after each reply."""
+    names = "leader-replicates", "reply-covers-only-its-request"
+    resend = "if self.next_index[peer] <= self.last_index: self.send_entries(peer)"
+    edits = ONE_ENTRY | before(COMMIT_ALONE, "self.send_heartbeats()")
+    edits |= before("self.advance_commit_index()\n        elif", resend, depth=3)
     assert not problems(tmp_path, edits, [rule for rule in RULES if rule.name in names])
 
 

@@ -103,7 +103,8 @@ async def reply_covers_only_its_request(n1: Script) -> None:
         n1.answers = lambda append: append.dest == "n3"
         earlier = await n1.sends_to("n2")
     n1.answers = lambda append: False
-    first, *_, last = (n1.write() for _ in range(30))  # more than may fit in one message
+    # More than may fit in one message, but too few for a storm if each reply causes a resend
+    first, *_, last = (n1.write() for _ in range(22))
     await n1.retry_while_refused(first)
     n1.answers = lambda append: append is earlier
     n1.release("n2")
