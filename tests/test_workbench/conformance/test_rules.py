@@ -54,6 +54,11 @@ def keep_attempts_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr("tempfile.tempdir", folder)
 
 
+def only(name: str) -> list[Rule]:
+    """Returns one test, after the one that learns the format of the node's entries."""
+    return [rule for rule in RULES if rule.name in ("leader-replicates", name)]
+
+
 def problems(folder: Path, edits: Edits, rules: list[Rule] = RULES) -> dict[str, str]:
     """Tests a variant of simple_raft.py. Returns the result of each test that did not pass."""
     program = variant(folder, edits)
@@ -116,31 +121,27 @@ def test_the_first_failure_of_a_mutant_names_its_rule(rule: why.SafetyRule, tmp_
 )
 def test_a_style_hides_no_bug(style: str, name: str, tmp_path: Path) -> None:
     edits, _ = HIDING_STYLES[style]
-    rules = [rule for rule in RULES if rule.name in ("leader-replicates", name)]
     for bug in BUGS[name], *(bug for test, bug in NARROW_BUGS.values() if test == name):
         assert not bug.keys() & edits.keys()
-        assert problems(tmp_path, edits | bug, rules) == {name: "failed"}
+        assert problems(tmp_path, edits | bug, only(name)) == {name: "failed"}
 
 
 def test_batches_and_no_ops_do_not_hide_a_reply_by_index(tmp_path: Path) -> None:
     name = "reply-belongs-to-the-entry"
-    rules = [rule for rule in RULES if rule.name in ("leader-replicates", name)]
     # The style replaces the line at which the bug notes each index, so the batch must do that.
     ids = '{len(self.log) + i: entry["request_id"] for i, entry in enumerate(self.batch)}'
     edits = {"self.log += self.batch": f"self.ids = {ids} | self.ids; self.log += self.batch"}
     edits = BUGS[name] | ONE_BATCH_AT_A_TIME | NO_OP | edits
-    assert problems(tmp_path, edits, rules) == {name: "failed"}
+    assert problems(tmp_path, edits, only(name)) == {name: "failed"}
 
 
 def test_empty_probes_do_not_hide_a_counted_rejection(tmp_path: Path) -> None:
     name = "rejection-acknowledges-nothing"
-    rules = [rule for rule in RULES if rule.name in ("leader-replicates", name)]
     probes = 'if next_index - 1 > self.match_index[peer]: request["entries"] = []'
     bug = "self.match_index[peer] = self.last_index; self.advance_commit_index()"
-    edits = before(f"self.node.rpc(peer, request, {ON_REPLY}", probes) | {
-        BACK_UP: f"{BACK_UP}; {bug}"
-    }
-    assert problems(tmp_path, edits, rules) == {name: "failed"}
+    edits = before(f"self.node.rpc(peer, request, {ON_REPLY}", probes)
+    edits |= {BACK_UP: f"{BACK_UP}; {bug}"}
+    assert problems(tmp_path, edits, only(name)) == {name: "failed"}
 
 
 def test_an_old_match_index_is_not_blamed_on_next_index(tmp_path: Path) -> None:
@@ -150,18 +151,16 @@ def test_an_old_match_index_is_not_blamed_on_next_index(tmp_path: Path) -> None:
 
 def test_backing_up_too_far_is_not_blamed_on_match_index(tmp_path: Path) -> None:
     """The tutorial's Raft has this bug, and retries only with its next tick."""
-    names = "leader-replicates", "rejection-acknowledges-nothing"
     edits = BUGS["next-index-stays-in-range"] | {RETRY: BACK_UP}
-    assert not problems(tmp_path, edits, [rule for rule in RULES if rule.name in names])
+    assert not problems(tmp_path, edits, only("rejection-acknowledges-nothing"))
 
 
 def test_a_burst_of_writes_causes_no_message_storm(tmp_path: Path) -> None:
     """This leader sends one entry after each write, and after each reply."""
-    names = "leader-replicates", "reply-covers-only-its-request"
     resend = "if self.next_index[peer] <= self.last_index: self.send_entries(peer)"
     edits = ONE_ENTRY | before(COMMIT_ALONE, "self.send_heartbeats()")
     edits |= before("self.advance_commit_index()\n        elif", resend, depth=3)
-    assert not problems(tmp_path, edits, [rule for rule in RULES if rule.name in names])
+    assert not problems(tmp_path, edits, only("reply-covers-only-its-request"))
 
 
 def test_the_tests_are_in_the_order_of_their_chapters() -> None:
