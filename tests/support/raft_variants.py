@@ -607,9 +607,12 @@ CORRECT: dict[str, Edits] = {
         "refuses clients for long, and ignores candidates for a while": REFUSES_FOR_LONG
         | STICKY_FOR_A_WHILE,
         "pipelines a no-op and single entries": PIPELINES | NO_OP | ONE_ENTRY,
-        "commits an old entry that all nodes have": before(
-            "is_from_this_term = ", "self.commit_index = max(self.commit_index, min(indexes))"
-        ),
+        "commits an old entry that all nodes have, or that is from the term just before": {
+            **before(
+                "is_from_this_term = ", "self.commit_index = max(self.commit_index, min(indexes))"
+            ),
+            'self.log[index]["term"] == self.term': 'self.log[index]["term"] >= self.term - 1',
+        },
         "repeats a vote without resetting its timer": {
             "if granted:": "if granted and not self.voted_for:"
         },

@@ -257,9 +257,9 @@ async def send_an_old_entry(n1: Script) -> None:
 
     If n1 has a no-op, all its messages to n2 may carry that, so it takes n3 and n4 for a majority.
     """
-    with given():
-        await n1.accepts("n2", term=100, entries=[100])
-    await n1.elect(followers=[])
+    with given():  # figure 8 needs a term between the entry's and n1's
+        await n1.accepts("n2", term=200, entries=[100])
+    await n1.elect(voters=["n3", "n4"], followers=[])  # n2 may have a no-op that n1 lacks
     acknowledge_only_the_old_entry(n1, "n2", "n3")
     await n1.wait_in_term(lambda: 0 in n1.prev_indexes["n3"] & n1.prev_indexes["n4"])
     await n1.pause()  # for the rejections that are under way
