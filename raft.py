@@ -17,8 +17,8 @@ server that has no replication. So does this file, and each further part builds 
 To learn Raft, read parts 1 and 2. Section and figure numbers refer to the Raft paper (Ongaro and
 Ousterhout, "In Search of an Understandable Consensus Algorithm"), and "thesis" to Ongaro's
 dissertation. Part 2 has three things from the thesis: Pre-Vote, a leader that steps down when it is
-cut off, and reads that skip the log. Its own additions are a measured election timeout, a shortcut
-for reads at followers, and a few lines for nodes that lose their disk.
+cut off, and reads that skip the log. It adds a measured election timeout, stepping down if data
+arrives too late, a shortcut for reads at followers, and a few lines for nodes that lose their disk.
 
 README.md has the store's guarantees, and tests/LIMITS.md their limits.
 """
@@ -687,7 +687,8 @@ class Progress:
     pacer: Pacer  # decides when to send to the follower
     next_index: int  # the next message starts here: at first a guess, which replies correct
     match_index: int = 0  # up to this index, the follower's log is known to equal the leader's
-    acked_round: int = 0  # the latest round from which the follower has answered a message
+    acked_round: int = 0  # the latest round in which it has confirmed the leader; see `Leader.rpc`
+    acked_data_sent_at: float = -math.inf  # when the newest data that it has answered was sent
     transfer: Transfer | None = None  # the snapshot that it is being sent in place of entries
 
     def advance(self, index: int) -> None:
@@ -722,6 +723,7 @@ class Leader:
         peers = raft.node.other_node_ids
         self.progress = {peer: self.new_progress(peer, Pacer(raft)) for peer in peers}
         self.round = 1
+        self.max_data_age = TIMEOUTS_FOR_DATA * raft.timer.timeout  # see `gets_data_in_time`
         self.unconfirmed_reads: deque[Read] = deque()
         self.confirmed_reads: deque[Read] = deque()
 
@@ -762,7 +764,7 @@ class Leader:
             election_timeout=raft.timer.timeout,
         )
         on_reply = partial(self.on_entries_reply, progress, prev_index, len(request.entries))
-        self.rpc(progress, "append_entries", request, on_reply)
+        self.rpc(progress, "append_entries", request, on_reply, is_data=max_size > 0)
 
     def prev_index(self, progress: Progress) -> int:
         """Returns the index before a follower's next entries, as far as the log reaches back."""
@@ -820,21 +822,36 @@ class Leader:
 
     # Confirming the leadership
 
-    def rpc(self, progress: Progress, type: str, request: PeerRequest, on_reply: OnReply) -> None:
-        """Sends a request to a follower. Any reply acknowledges this round, even a rejection."""
+    def rpc(
+        self, progress: Progress, type: str, request: PeerRequest, on_reply: OnReply, is_data: bool
+    ) -> None:
+        """Sends a request. If the follower gets data in time, any reply acknowledges this round."""
         round, sent_at = self.round, self.raft.node.now()
 
         def receive(reply: Body) -> None:
-            self.acknowledge(progress, round, sent_at)
-            on_reply(reply)
+            progress.pacer.on_reply(round)
+            if is_data:  # replies may be out of order
+                progress.acked_data_sent_at = max(progress.acked_data_sent_at, sent_at)
+            if self.gets_data_in_time(progress):
+                self.acknowledge(progress, round, sent_at)
+            on_reply(reply)  # even a late reply may commit entries
 
         self.raft.rpc(progress.peer, type, request, receive)
+
+    def gets_data_in_time(self, progress: Progress) -> bool:
+        """Whether a follower has answered, or even rejected, data that was sent recently.
+
+        Only such followers keep a leader in office. If its links drop large messages, or its disk
+        slows down, its heartbeats are still answered, but it cannot commit in time. *Data* is any
+        message with all that the follower is due (`Due.DATA`), so an idle leader's heartbeats are.
+        The limit is fixed at the election, since the current timeout grows with a slow leader.
+        """
+        return self.raft.node.now() - progress.acked_data_sent_at <= self.max_data_age
 
     def acknowledge(self, progress: Progress, round: int, sent_at: float) -> None:
         """Notes a reply. If that confirms a new round, the leader's election timer starts over."""
         confirmed_before = self.confirmed_round()
         progress.acked_round = max(progress.acked_round, round)
-        progress.pacer.on_reply(round)
         if self.confirmed_round() > confirmed_before:
             self.raft.timer.raise_timeout(sent_at)
             self.raft.timer.reset()
@@ -845,7 +862,7 @@ class Leader:
         return self.reached_by_majority([self.round, *acked_rounds])
 
     def on_timeout(self) -> None:
-        """Steps down, since no majority has replied for a timeout (CheckQuorum, thesis 6.2)."""
+        """Steps down, since no new round was confirmed for a timeout (CheckQuorum, thesis 6.2)."""
         if self.progress:  # a node that is alone needs no replies
             self.raft.become_follower("lost its majority")
             self.raft.become_pre_candidate()
@@ -898,7 +915,7 @@ class Leader:
     def send_chunk(self, progress: Progress, transfer: Transfer) -> None:
         request = transfer.request(self.raft.term, self.raft.timer.timeout)
         on_reply = partial(self.on_chunk_reply, progress, transfer)
-        self.rpc(progress, "install_snapshot", request, on_reply)
+        self.rpc(progress, "install_snapshot", request, on_reply, is_data=True)
 
     def on_chunk_reply(self, progress: Progress, transfer: Transfer, reply: Body) -> None:
         if not reply["done"]:
@@ -922,6 +939,7 @@ TIME_SLICE = 0.01  # for applying entries, or for serving reads, in one turn
 # In relation to the election timeout
 ROUND_TRIPS_PER_TIMEOUT = 2
 HEARTBEATS_PER_TIMEOUT = 3
+TIMEOUTS_FOR_DATA = 4  # see `Leader.gets_data_in_time`; enough to resend lost data a few times
 UPDATES_PER_TIMEOUT = 40  # at most, to a follower whose reply is pending
 MAX_RAISE, DECAY = 4, 0.98  # factors: for one slow reply at most, and for each commit
 

@@ -44,6 +44,7 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
         f"less than {raft.MAX_TIMEOUT:g} s",
         f"from {raft.MIN_TIMEOUT:g} s to at most {raft.MAX_TIMEOUT:g} s",
         f"after {commits} commits",
+        f"{raft.TIMEOUTS_FOR_DATA} election timeouts",
         f"{raft.SESSION_WINDOW // (raft.MAX_REPLY_SIZE + raft.REPLY_OVERHEAD)} large transactions",
         f"{raft.MAX_REQUEST_SIZE / 1e3:g} kB of JSON",
         f"{raft.MAX_NESTING} levels",
@@ -57,7 +58,7 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
         f"last {raft.REQUEST_TIMEOUT:g} s",
         # These describe our tests and measurements, and not the store's constants.
         *("under 8 s", "130 MB", "0.8 s", "1.3 s", "7 and 13 times", "figure 8"),
-        *("stalls of 4 s", "8 to 13 s", "2 s for each sync", "within 1 s", "PID 1", "1 Mbit/s"),
+        *("stalls of 4 s", "8 to 13 s", "PID 1", "1 Mbit/s"),
         *("1. **", "2. **", "3. **", "case 3"),  # a numbered list
     ):
         assert f" {phrase}" in page
