@@ -348,7 +348,9 @@ class Node:
         are_strings = isinstance(node_ids, list) and all(isinstance(id, str) for id in node_ids)
         if not (are_strings and node_id and node_id in node_ids):
             raise RPCError.malformed_request("node_ids must be strings, node_id one of them")
-        if self.node_id and (node_id, node_ids) != (self.node_id, self.node_ids):
+        if len(set(node_ids)) < len(node_ids):
+            raise RPCError.malformed_request(f"node_ids repeats a name: {shorten(repr(node_ids))}")
+        if self._early is None and (node_id, node_ids) != (self.node_id, self.node_ids):
             raise RPCError.malformed_request(f"this is {self.node_id} of {self.node_ids} already")
         self.node_id, self.node_ids = node_id, node_ids
         self.other_node_ids = [other for other in node_ids if other != node_id]

@@ -1659,6 +1659,7 @@ class FileStorage(Storage):
     """
 
     def __init__(self, node: Node, folder: Path) -> None:
+        check_file_name(node.node_id)
         self.node = node
         self.path = folder / f"{node.node_id}.raft"
         self.new_path = folder / f"{node.node_id}.raft.new"
@@ -1779,6 +1780,13 @@ class FileStorage(Storage):
         except OSError as error:
             hint = "Check that the disk works, has space, and is writable. Then restart the node."
             raise SystemExit(f"{self.path} cannot be used: {error}. {hint}") from None
+
+
+def check_file_name(name: str) -> None:
+    """Raises error 12 unless the name, with a suffix, can be that of a file in the folder."""
+    if "/" in name or name in (".", "..") or not name.isprintable() or len(name.encode()) > 240:
+        text = "with --data-dir, node_id must be a plain file name of at most 240 bytes"
+        raise RPCError.malformed_request(f"{text}, not {shorten(repr(name))}")
 
 
 def open_locked(path: Path, mode: str) -> IO[bytes]:
@@ -1910,7 +1918,8 @@ class Recovery:
             self.node.log(
                 f"cannot recover yet: only {intact} of {len(self.node.node_ids)} nodes have the "
                 "cluster's state, so acknowledged writes could be lost. If this persists, stop "
-                "all nodes, and start them with their latest files, or with an empty --data-dir"
+                "all nodes, and start them with their latest files, or with a new, empty folder as "
+                "--data-dir, which discards all data"
             )
 
 
@@ -1952,8 +1961,10 @@ class Startup:
 
     def on_damage(self, problem: str) -> None:
         if not self.node.other_node_ids:
-            hint = "Restore it from a backup, or start with an empty --data-dir."
-            raise SystemExit(f"{problem}. There is no peer to recover from. {hint}")
+            raise SystemExit(
+                f"{problem}. There is no peer to recover from. Restore it from a backup, or start "
+                "with a new, empty folder as --data-dir, which discards all data."
+            )
         self.node.log(f"{problem}. It will be moved to a subfolder when the node rejoins")
         self.is_damaged = True
         self.recover()

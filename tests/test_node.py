@@ -91,7 +91,14 @@ def test_init_may_be_repeated_but_not_changed() -> None:
 
 @pytest.mark.parametrize(
     "fields",
-    [{"node_id": None}, {"node_ids": None}, {"node_ids": ["n2"]}, {"node_id": 1, "node_ids": [1]}],
+    [
+        {"node_id": None},
+        {"node_ids": None},
+        {"node_ids": ["n2"]},
+        {"node_id": 1, "node_ids": [1]},
+        {"node_ids": ["n1", "n1"]},
+        {"node_ids": ["n1", "n2", "n2"]},
+    ],
 )
 def test_a_malformed_init_leaves_the_node_uninitialized(fields: Body) -> None:
     world, node = make_world(init=False)

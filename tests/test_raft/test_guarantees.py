@@ -344,7 +344,7 @@ def test_damage_is_detected_anywhere_in_the_file(
 def test_damage_is_detected_by_a_single_node_which_then_exits(tmp_path: Path) -> None:
     cluster, path = filled(1, tmp_path), tmp_path / "n0.raft"
     path.write_bytes(data := path.read_bytes()[:-1])
-    with pytest.raises(Exited, match=r"n0\.raft is damaged: .* no peer to recover from"):
+    with pytest.raises(Exited, match=r"n0\.raft is damaged: .* no peer .* discards all data"):
         cluster.start("n0")
     assert path.read_bytes() == data
 
@@ -405,7 +405,7 @@ def test_a_node_that_lost_its_state_repairs_itself_only_from_enough_peers(
     for _ in range(2):
         cluster.advance(10)
         assert [cluster.ask(node_id, READ)["code"] for node_id in cluster.ids] == [11, 11, 11]
-        assert "cannot recover yet" in cluster.log_of("n1")
+        assert re.search("cannot recover yet.* discards all data", cluster.log_of("n1"))
         cluster.start(*cluster.ids)  # the nodes must still refuse to serve after a restart
 
 

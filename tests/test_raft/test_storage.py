@@ -288,6 +288,26 @@ def test_an_unusable_data_dir_is_a_one_line_fatal_error(
     del held
 
 
+@pytest.mark.parametrize(
+    "name",
+    ["../e", "{folder}/e", "a/b", "e/", "..", "a\0b", "\ud800", "\xe9" * 121],
+    ids=lambda name: ascii(name[:10]),
+)
+def test_a_node_id_that_is_no_plain_file_name_is_rejected_and_changes_nothing(
+    name: str, tmp_path: Path
+) -> None:
+    good = "host-1.example.org:7000"
+    names = name.format(folder=tmp_path), good
+    bodies = [{"type": "init", "msg_id": 1, "node_id": id, "node_ids": [id]} for id in names]
+    lines = [json.dumps({"src": "c1", "body": body}) for body in bodies]
+    argv = [sys.executable, raft.__file__, "--data-dir", str(tmp_path / "data")]
+    for count, files in (1, []), (2, ["data", f"{good}.lock", f"{good}.raft"]):
+        output = subprocess.check_output(argv, input="\n".join(lines[:count]), text=True)
+        replies = [json.loads(line)["body"] for line in output.splitlines()]
+        assert [reply.get("code", reply["type"]) for reply in replies] == [12, "init_ok"][:count]
+        assert sorted(path.name for path in tmp_path.rglob("*")) == files
+
+
 def test_a_relative_data_dir_is_in_the_working_directory(tmp_path: Path) -> None:
     """Only shells keep $PWD current."""
     _, errors = start("some/data", cwd=tmp_path, PWD=str(tmp_path / "elsewhere"), TMPDIR="")
