@@ -141,7 +141,10 @@ class Node:
         return handler
 
     def on_init(self, handler: Action) -> None:
-        """Calls handler() once, when the node ids are known and before init_ok is sent."""
+        """Calls handler() once, when the node ids are known and before init_ok is sent.
+
+        If it raises, init fails. A later init, which may have other ids, resumes at this handler.
+        """
         self._init_handlers.append(handler)
 
     def every(self, seconds: float, action: Action) -> Timer:
@@ -355,7 +358,7 @@ class Node:
         self.node_id, self.node_ids = node_id, node_ids
         self.other_node_ids = [other for other in node_ids if other != node_id]
         while self._init_handlers:
-            self._init_handlers[0]()  # if it raises, the next init message tries it again
+            self._init_handlers[0]()
             self._init_handlers.popleft()
         self._unanswered_inits.append(msg)
         self._answer_inits()
