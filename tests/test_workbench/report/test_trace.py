@@ -9,9 +9,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from support import ROOT
 from support.findings import find
-from support.simulated import findings, simulate
+from support.simulated import findings, problems, simulate
 from workbench.cli import flags
 from workbench.clock import MILLISECOND, seconds
 from workbench.model.edn import Keyword
@@ -311,3 +313,43 @@ def test_one_timeout_among_thousands_shows_in_the_share_and_in_the_trace(tmp_pat
     (marked,) = (line.split()[1:] for line in lines if line.startswith("▶"))
     assert marked == [seconds(dropped.sent_at), dropped.src, "→", "n0", "generate"]
     assert any("omitted" in line for line in lines)
+
+
+HOLDS_ONE_REPLY = """
+numbers = iter(range(10**6))
+@node.on("echo")
+def echo(msg):
+    ok = {{"type": "echo_ok", "echo": msg["body"]["echo"]}}
+    if next(numbers) == 20:
+        node.after({seconds}, lambda: {reply})
+    else:
+        node.reply(msg, ok)
+"""
+
+
+@pytest.mark.parametrize(
+    ("code", "delay", "reply"),
+    [
+        ("late-reply", 6, "node.reply(msg, ok)"),
+        ("late-reply", 6, "node.send(msg['src'], ok)"),
+        ("malformed-reply", 3, "node.reply(msg, ok | {'extra': 1})"),
+        ("malformed-reply", 3, "node.send(msg['src'], {})"),
+        ("malformed-message", 3, "node.reply(msg, ok | {'echo': eval(101 * '[' + 101 * ']')})"),
+        (
+            "contradictory-replies",
+            3,
+            "node.reply(msg, ok) or node.after(1, lambda: node.reply(msg, "
+            "RPCError.abort('no').to_json()))",
+        ),
+    ],
+)
+def test_trace_of_a_protocol_violation_marks_the_request_that_it_concerns(
+    code: str, delay: int, reply: str, tmp_path: Path
+) -> None:
+    program = HOLDS_ONE_REPLY.format(seconds=delay, reply=reply)
+    run = simulate(tmp_path, program, "-w echo --rate 50 --time-limit 10 --concurrency 4 --strict")
+    check_run(run)
+    assert [finding.code for finding in problems(run)] == [code]
+    held = [message for message in run.messages if message.type == "echo"][20]
+    (marked,) = (line.split()[1:6] for line in format_failure(run) if line.startswith("▶"))
+    assert marked == [seconds(held.sent_at), held.src, "→", "n0", "echo"]

@@ -75,6 +75,10 @@ class RunFailure(Stop):
 class ProtocolViolation(RunFailure):
     """A node violated the protocol, so the run is invalid."""
 
+    def cite(self, request_ids: list[int]) -> None:
+        """Names the requests that it concerns by their journal ids, so that a trace marks them."""
+        self.finding.messages.extend(request_ids)
+
 
 class Aborted(RunFailure):
     """The run cannot continue, for example because a node exited. The run is invalid."""

@@ -37,6 +37,24 @@ class Validator:
         Raises ProtocolViolation if the line is not a valid message.
         """
         message, rest = _parse_json(node_id, line)
+        try:
+            return self._check_message(node_id, message, rest, line)
+        except ProtocolViolation as violation:
+            violation.cite(self._answered_request(message))
+            raise
+
+    def _answered_request(self, message: Any) -> list[int]:
+        """Returns the journal id of the client's request that a message answers, if there is one.
+
+        Without an in_reply_to, that is the client's latest request.
+        """
+        match message:
+            case {"dest": dest, "body": dict(body)} if dest in self._record.metadata.clients:
+                sent = (each for each in self._record.journal.values() if each.src == dest)
+                return [it.id for it in sent if body.get("in_reply_to") in (it.msg_id, None)][-1:]
+        return []
+
+    def _check_message(self, node_id: str, message: Any, rest: str, line: bytes) -> Message | None:
         # Text after the message is only a warning, because Maelstrom ignores it
         # (maelstrom.process/parse-msg).
         if rest:
@@ -105,7 +123,11 @@ class Validator:
 
     def report_malformed_reply(self, client: NetworkClient, problem: Malformed) -> None:
         """Reports that the client's latest reply does not match the workload's schema."""
-        self._report("malformed-reply", client.node_id, **_reply_details(client, problem))
+        try:
+            self._report("malformed-reply", client.node_id, **_reply_details(client, problem))
+        except ProtocolViolation as violation:
+            violation.cite([client.request_id])
+            raise
 
     def _is_connected(self, name: str) -> bool:
         return name in self._network.servers or name in self._network.clients
