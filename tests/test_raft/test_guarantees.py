@@ -52,14 +52,9 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
         f"last {raft.SESSION_WINDOW / 1e6:g} MB of replies, which is about {writes // 1000},000",
         f"over {(raft.MAX_INTEGER_KEY - 1).bit_length()} bits",
         f"add {raft.SNAPSHOT_THRESHOLD / 1e6:g} MB",
-        f"less than {raft.SEND_WINDOW / 1e3:g} kB",
-        f"{8 * raft.SEND_WINDOW / 1e3:g} kbit/s, that takes over a second",
-        f"{raft.MESSAGE_SIZE / 1e3:g} kB of entries",
-        f"last {raft.REQUEST_TIMEOUT:g} s",
-        # These describe our tests and measurements, and not the store's constants.
-        *("under 8 s", "130 MB", "0.8 s", "1.3 s", "7 and 13 times", "figure 8"),
-        *("stalls of 4 s", "8 to 13 s", "PID 1", "1 Mbit/s"),
-        *("1. **", "2. **", "3. **", "case 3"),  # a numbered list
+        f"{raft.MESSAGE_SIZE / 1e3:g} kB per round trip",
+        *("13 times", "PID 1", "1 Mbit/s"),  # these are not the store's constants
+        *("1. ", "2. ", "3. "),  # numbered lists
     ):
         assert f" {phrase}" in page
         page = page.replace(phrase, "")
