@@ -331,9 +331,12 @@ def echo(msg):
     ("code", "delay", "reply"),
     [
         ("late-reply", 6, "node.reply(msg, ok)"),
-        ("late-reply", 6, "node.send(msg['src'], ok)"),
+        (
+            "late-reply",
+            6,
+            "node.send(msg['src'], ok | {'in_reply_to': str(msg['body']['msg_id'])})",
+        ),
         ("malformed-reply", 3, "node.reply(msg, ok | {'extra': 1})"),
-        ("malformed-reply", 3, "node.send(msg['src'], {})"),
         ("malformed-message", 3, "node.reply(msg, ok | {'echo': eval(101 * '[' + 101 * ']')})"),
         (
             "contradictory-replies",
@@ -353,3 +356,11 @@ def test_trace_of_a_protocol_violation_marks_the_request_that_it_concerns(
     held = [message for message in run.messages if message.type == "echo"][20]
     (marked,) = (line.split()[1:6] for line in format_failure(run) if line.startswith("▶"))
     assert marked == [seconds(held.sent_at), held.src, "→", "n0", "echo"]
+
+
+def test_trace_does_not_guess_which_request_a_reply_without_an_id_answers(tmp_path: Path) -> None:
+    """The client has sent later requests by then."""
+    reply = "node.reply(msg, ok) or node.after(1, lambda: node.send(msg['src'], {}))"
+    program = HOLDS_ONE_REPLY.format(seconds=0, reply=reply)
+    run = simulate(tmp_path, program, "-w echo --rate 50 --time-limit 10 --strict")
+    assert find(problems(run), "malformed-reply").messages == []

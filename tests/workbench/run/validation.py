@@ -44,14 +44,12 @@ class Validator:
             raise
 
     def _answered_request(self, message: Any) -> list[int]:
-        """Returns the journal id of the client's request that a message answers, if there is one.
-
-        Without an in_reply_to, that is the client's latest request.
-        """
+        """Returns the journal id of the client's request that a message names, if there is one."""
+        clients, journal = self._record.metadata.clients, self._record.journal
         match message:
-            case {"dest": dest, "body": dict(body)} if dest in self._record.metadata.clients:
-                sent = (each for each in self._record.journal.values() if each.src == dest)
-                return [it.id for it in sent if body.get("in_reply_to") in (it.msg_id, None)][-1:]
+            case {"dest": dest, "body": {"in_reply_to": msg_id}} if dest in clients:
+                requests = (each for each in journal.values() if each.src == dest)
+                return [each.id for each in requests if str(each.msg_id) == str(msg_id)]
         return []
 
     def _check_message(self, node_id: str, message: Any, rest: str, line: bytes) -> Message | None:
