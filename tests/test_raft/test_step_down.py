@@ -108,7 +108,7 @@ def test_a_snapshot_to_the_only_live_follower_finishes_although_chunks_are_lost(
     assert max(numbers) > 30 and cluster.term() == 1
 
 
-# Which replies count. One that does confirms a read.
+# Which replies count. The tests tell by whether a reply confirms a read.
 
 
 def leader() -> Single:

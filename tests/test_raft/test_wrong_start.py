@@ -1,4 +1,4 @@
-"""The first remedy under "After a wrong start" in LIMITS.md loses no acknowledged write."""
+"""Follows "After a wrong start" in LIMITS.md, for a cluster that still serves its data."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ class Operator:
         assert self.cluster.ask(node_id, write(7, key=len(self.keys))) == WRITE_OK
         self.keys.append(len(self.keys))
 
-    def remedy(self, node_id: str) -> None:
-        """To a node, files that were moved aside are as good as deleted."""
+    def repair(self, node_id: str) -> None:
+        """Restarts a node without its files. Deleting them stands for moving them aside."""
         self.cluster.kill(node_id)
         for folder in self.right, self.typo:
             for path in folder.glob(f"{node_id}.*"):
@@ -65,11 +65,11 @@ def test_moving_a_nodes_files_aside_after_a_wrong_start_loses_nothing(
         operator.start(victim, folder)
         operator.write(victim, *absent)
 
-        # The worst moment: the other nodes that have the write are cut off during the remedy.
+        # The worst moment: the other nodes that have the write are cut off during the repair.
         cluster.heal()
         for node_id in witnesses:
             cluster.cut(node_id)
-        operator.remedy(victim)
+        operator.repair(victim)
         cluster.heal()
         cluster.advance(3)
         assert operator.lost_keys(victim) == []
