@@ -17,8 +17,8 @@ server that has no replication. So does this file, and each further part builds 
 To learn Raft, read parts 1 and 2. Section and figure numbers refer to the Raft paper (Ongaro and
 Ousterhout, "In Search of an Understandable Consensus Algorithm"), and "thesis" to Ongaro's
 dissertation. Part 2 has three things from the thesis: Pre-Vote, a leader that steps down when it is
-cut off, and reads that skip the log. It adds a measured election timeout, stepping down if commits
-take too long, a shortcut for reads at followers, and a few lines for nodes that lose their disk.
+cut off, and reads that skip the log. Its own additions are a measured election timeout, a shortcut
+for reads at followers, and a few lines for nodes that lose their disk.
 
 README.md has the store's guarantees, and tests/LIMITS.md their limits.
 """
@@ -687,8 +687,7 @@ class Progress:
     pacer: Pacer  # decides when to send to the follower
     next_index: int  # the next message starts here: at first a guess, which replies correct
     match_index: int = 0  # up to this index, the follower's log is known to equal the leader's
-    acked_round: int = 0  # the latest round in which it has confirmed the leader; see `Leader.rpc`
-    data_sent_at: float = -math.inf  # when the newest data that it has answered was sent
+    acked_round: int = 0  # the latest round from which the follower has answered a message
     transfer: Transfer | None = None  # the snapshot that it is being sent in place of entries
 
     def advance(self, index: int) -> None:
@@ -712,7 +711,7 @@ class Leader:
     follower replies. So if a message or its reply is lost, a later message repeats the entries.
 
     Each of the leader's turns is a numbered *round*. A reply to a message of round 7 proves that
-    the follower was still in this term after round 7 began. That makes reads safe, with no clock.
+    the follower was still in this term after round 7 began. Reads rely on that, and on no clock.
 
     Invariants: a leader only appends to its log, and that log has every committed entry.
     """
@@ -723,7 +722,6 @@ class Leader:
         peers = raft.node.other_node_ids
         self.progress = {peer: self.new_progress(peer, Pacer(raft)) for peer in peers}
         self.round = 1
-        self.data_time_limit = TIMEOUTS_FOR_DATA * raft.timer.timeout  # see `gets_data_in_time`
         self.unconfirmed_reads: deque[Read] = deque()
         self.confirmed_reads: deque[Read] = deque()
 
@@ -764,7 +762,7 @@ class Leader:
             election_timeout=raft.timer.timeout,
         )
         on_reply = partial(self.on_entries_reply, progress, prev_index, len(request.entries))
-        self.rpc(progress, "append_entries", request, on_reply, is_data=max_size > 0)
+        self.rpc(progress, "append_entries", request, on_reply)
 
     def prev_index(self, progress: Progress) -> int:
         """Returns the index before a follower's next entries, as far as the log reaches back."""
@@ -822,36 +820,21 @@ class Leader:
 
     # Confirming the leadership
 
-    def rpc(
-        self, progress: Progress, type: str, request: PeerRequest, on_reply: OnReply, is_data: bool
-    ) -> None:
-        """Sends a request. Its reply acknowledges the round of sending, if `gets_data_in_time`."""
+    def rpc(self, progress: Progress, type: str, request: PeerRequest, on_reply: OnReply) -> None:
+        """Sends a request to a follower. Any reply acknowledges this round, even a rejection."""
         round, sent_at = self.round, self.raft.node.now()
 
         def receive(reply: Body) -> None:
-            progress.pacer.on_reply(round)
-            if is_data:  # replies may be out of order
-                progress.data_sent_at = max(progress.data_sent_at, sent_at)
-            if self.gets_data_in_time(progress):
-                self.acknowledge(progress, round, sent_at)
-            on_reply(reply)  # even a reply that acknowledges no round may commit entries
+            self.acknowledge(progress, round, sent_at)
+            on_reply(reply)
 
         self.raft.rpc(progress.peer, type, request, receive)
 
-    def gets_data_in_time(self, progress: Progress) -> bool:
-        """Whether a follower has answered recently sent data, if only to reject it.
-
-        Only such followers keep a leader in office. A leader with a slow disk, or with links that
-        drop large messages, still gets heartbeats through, but cannot commit in time. *Data* is
-        entries, a chunk, or a heartbeat to a follower that lacks nothing (`Due.DATA`). The time
-        limit is fixed at the election, or else a leader would raise it by slowing down.
-        """
-        return self.raft.node.now() - progress.data_sent_at <= self.data_time_limit
-
     def acknowledge(self, progress: Progress, round: int, sent_at: float) -> None:
-        """Counts a reply. If that confirms a new round, the leader's election timer starts over."""
+        """Notes a reply. If that confirms a new round, the leader's election timer starts over."""
         confirmed_before = self.confirmed_round()
         progress.acked_round = max(progress.acked_round, round)
+        progress.pacer.on_reply(round)
         if self.confirmed_round() > confirmed_before:
             self.raft.timer.raise_timeout(sent_at)
             self.raft.timer.reset()
@@ -862,7 +845,7 @@ class Leader:
         return self.reached_by_majority([self.round, *acked_rounds])
 
     def on_timeout(self) -> None:
-        """Steps down, since no majority has confirmed a round in time (CheckQuorum, thesis 6.2)."""
+        """Steps down, since no majority has replied for a timeout (CheckQuorum, thesis 6.2)."""
         if self.progress:  # a node that is alone needs no replies
             self.raft.become_follower("lost its majority")
             self.raft.become_pre_candidate()
@@ -915,7 +898,7 @@ class Leader:
     def send_chunk(self, progress: Progress, transfer: Transfer) -> None:
         request = transfer.request(self.raft.term, self.raft.timer.timeout)
         on_reply = partial(self.on_chunk_reply, progress, transfer)
-        self.rpc(progress, "install_snapshot", request, on_reply, is_data=True)
+        self.rpc(progress, "install_snapshot", request, on_reply)
 
     def on_chunk_reply(self, progress: Progress, transfer: Transfer, reply: Body) -> None:
         if not reply["done"]:
@@ -939,7 +922,6 @@ TIME_SLICE = 0.01  # for applying entries, or for serving reads, in one turn
 # In relation to the election timeout
 ROUND_TRIPS_PER_TIMEOUT = 2
 HEARTBEATS_PER_TIMEOUT = 3
-TIMEOUTS_FOR_DATA = 4  # see `Leader.gets_data_in_time`; enough to resend lost data a few times
 UPDATES_PER_TIMEOUT = 40  # at most, to a follower whose reply is pending
 MAX_RAISE, DECAY = 4, 0.98  # factors: for one slow reply at most, and for each commit
 
@@ -952,8 +934,8 @@ class ElectionTimer:
     """Expires one to two timeouts after a reset: at random, so that votes rarely split.
 
     The timeout must be longer than a round trip, and Maelstrom's latency is not known in advance.
-    So candidates and leaders measure it, and followers use their leader's. A slow reply can raise
-    the timeout, and each commit lowers it a little. Nothing else may lower it:
+    So candidates and leaders measure it, and followers use their leader's. A slow reply raises the
+    timeout, and each commit lowers it a little. Nothing else may lower it:
 
     - Not a quick reply, or one peer that refuses quickly would make a candidate give up on the slow
       votes that it needs.
@@ -1000,7 +982,7 @@ class Due(Enum):
 
     NOTHING = auto()
     DATA = auto()  # the entries or the chunk that the follower lacks; a heartbeat if it lacks none
-    ONLY_HEARTBEAT = auto()  # an empty message to a busy follower, whatever it may lack
+    ONLY_HEARTBEAT = auto()  # an empty message, even though the follower lacks something
 
 
 class Pacer:

@@ -44,7 +44,6 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
         f"less than {raft.MAX_TIMEOUT:g} s",
         f"from {raft.MIN_TIMEOUT:g} s to at most {raft.MAX_TIMEOUT:g} s",
         f"after {commits} commits",
-        f"{raft.TIMEOUTS_FOR_DATA} election timeouts",
         f"{raft.SESSION_WINDOW // (raft.MAX_REPLY_SIZE + raft.REPLY_OVERHEAD)} large transactions",
         f"{raft.MAX_REQUEST_SIZE / 1e3:g} kB of JSON",
         f"{raft.MAX_NESTING} levels",

@@ -568,7 +568,7 @@ def test_5_6_one_slow_vote_at_most_quadruples_the_timeout() -> None:
 def test_5_6_one_slow_round_at_most_quadruples_the_leaders_timeout() -> None:
     node = leader()
     node.request("n0", write(7))
-    node.time += 1  # a much slower reply would not count at all
+    node.time += 5
     node.reply("n1")
     assert last_request(node, "n1")["election_timeout"] == MAX_RAISE * MIN_TIMEOUT * DECAY
 
@@ -576,7 +576,7 @@ def test_5_6_one_slow_round_at_most_quadruples_the_leaders_timeout() -> None:
 def test_5_6_a_stall_that_delays_many_replies_raises_the_timeout_once() -> None:
     node = leader()
     requests = [next_request(node, "n1") for _ in range(2)]
-    node.time += 1
+    node.time += 5
     for request in requests:
         node.reply("n1", request)
     assert node.raft.timer.timeout == MAX_RAISE * MIN_TIMEOUT
