@@ -2171,8 +2171,8 @@ def parse_request(msg: Message) -> Request:
         check_txn(op["txn"])
     else:
         check_key(op["key"])
-    if op["type"] == "read":  # the most common request is spared the serialization
-        digest, size = None, len(f"{client!a}{op['key']!a}")
+    if op["type"] == "read":  # the most common request; a single string is much quicker to encode
+        digest, size = None, len(encode(f"{client}{op['key']}"))
     else:
         text = encode_sorted([client, op]).encode()
         only_reads = op["type"] == "txn" and all(f == "r" for f, _, _ in op["txn"])

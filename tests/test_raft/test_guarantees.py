@@ -85,6 +85,20 @@ def test_no_request_can_take_the_cluster_down(body: Body, code: int, tmp_path: P
     assert contents(cluster) == [{1: [LARGE]}] * 3
 
 
+@pytest.mark.parametrize("text", ["x", "''\"", "\b", "\x7f", "\xe9", "\U0001f600"], ids=ascii)
+@pytest.mark.parametrize("part", ["key", "client"])
+def test_a_read_has_the_same_limit_on_its_json_as_a_write(part: str, text: str) -> None:
+    cluster = started(1)
+    count = raft.MAX_REQUEST_SIZE // len(encode(text)[1:-1])
+    for excess, expected in (-60, ["write_ok", "read_ok"]), (1, ["error", "error"]):
+        long = text * (count + excess)
+        key, client = (long, "c1") if part == "key" else (1, long)
+        cluster.request("n0", write(7, key), client)
+        cluster.request("n0", {"type": "read", "key": key}, client)
+        assert [reply["body"]["type"] for reply in cluster.inbox] == expected
+        cluster.inbox.clear()
+
+
 @pytest.mark.parametrize("body", [READ, txn(["w", 1, None])], ids=["reads", "entries"])
 def test_no_request_can_take_the_cluster_down_by_making_a_turn_long(
     body: Body, monkeypatch: pytest.MonkeyPatch
