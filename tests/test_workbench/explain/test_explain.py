@@ -23,6 +23,7 @@ from workbench.model.options import Options
 from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Pipes, Record, RequestTimeout
 from workbench.model.verdict import reason, warning
+from workbench.report.summary import caveats
 from workbench.run.runner import Runner
 
 
@@ -151,6 +152,32 @@ def test_a_partition_is_not_blamed_if_operations_succeed_during_it(tmp_path: Pat
     assert "no-majority" not in codes(findings(run))
 
 
+@pytest.mark.parametrize(
+    ("args", "cases"),
+    [
+        ("--node-count 1", ["one-node"]),
+        ("--node-count 2 --partition-kinds majorities-ring", ["empty"]),
+        ("--node-count 3 --partition-kinds minority-third", ["empty"]),
+        ("--node-count 3 --nemesis corrupt,partition", ["not-started"]),
+        ("--node-count 2 --partition-kinds one", []),
+        ("--node-count 2 --partition-kinds one-way,majorities-ring --nemesis-interval 0.02", []),
+        ("--node-count 2 --nemesis loss", []),
+    ],
+)
+def test_partitions_that_cut_no_link_are_reported_and_leave_the_run_valid(
+    args: str, cases: list[str], tmp_path: Path
+) -> None:
+    run = simulate(tmp_path, ECHO, f"-w echo --time-limit 1 --strict --nemesis partition {args}")
+    found = findings(run)
+    assert [each.details["case"] for each in found if each.code == "no-link-cut"] == cases
+    assert run.valid and bool(caveats(run, found)) == bool(cases)
+
+
+def test_a_crash_before_the_first_partition_is_not_blamed_on_the_options(tmp_path: Path) -> None:
+    run = simulate(tmp_path, "sys.exit(1)", "-w echo --node-count 2 --nemesis partition")
+    assert "no-link-cut" not in codes(findings(run))
+
+
 def test_an_error_whose_reply_was_not_kept_is_not_called_malformed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -173,8 +200,8 @@ def test_operations_at_the_same_instant_are_matched_to_their_own_requests(tmp_pa
         ({"type": "echo_ok"}, "", ["duplicate-reply"]),
         ({"type": "error", "code": 13}, "", ["duplicate-reply"]),
         ({"type": "error", "code": 22}, "", ["contradictory-replies"]),
-        ({"type": "error", "code": 22}, "--nemesis partition", ["contradictory-replies"]),
-        ({"type": "echo_ok"}, "--nemesis partition", []),
+        ({"type": "error", "code": 22}, "--nemesis loss", ["contradictory-replies"]),
+        ({"type": "echo_ok"}, "--nemesis loss", []),
     ],
 )
 def test_a_second_reply_is_reported(

@@ -40,6 +40,7 @@ EXPLAINERS: tuple[Explainer, ...] = (
     timeouts.traced_request,
     outcomes.challenge_goals,
     outcomes.missed_rate,
+    outcomes.no_link_cut,
 )
 
 

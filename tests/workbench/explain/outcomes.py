@@ -149,6 +149,20 @@ def _allows_majority(grudge: Mapping[str, Container[str]], nodes: Sequence[str])
     return any(2 * sum(is_linked(node, peer) for peer in nodes) > len(nodes) for node in nodes)
 
 
+def no_link_cut(record: Record) -> Iterator[Finding]:
+    """Reports that partitions were requested, but that the whole run cut no link."""
+    options = record.options
+    if "partition" not in options.nemesis or record.metadata.early_end:
+        return
+    # A partition starts with two events, which hold its kind and its grudge.
+    starts = [op.value for op in record.history if op.f == "start-partition"]
+    if not any(peers for _, grudge in starts[1::2] for peers in grudge.values()):
+        kinds = sorted({kind.name for kind in starts[::2]})
+        case = "one-node" if options.node_count == 1 else "empty" if kinds else "not-started"
+        details = {"case": case, "kinds": kinds, "node_count": options.node_count}
+        yield Finding("no-link-cut", "note", details=details)
+
+
 def never_ok_so_far(record: Record) -> list[Finding]:
     """Like `never_ok`, for a test that is still running.
 

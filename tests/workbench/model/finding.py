@@ -119,6 +119,7 @@ RunCode = Literal[
     "more-findings",
     "never-ok",
     "no-majority",
+    "no-link-cut",
     "node-error",
     "node-unavailable",
     "silent-nodes",

@@ -116,6 +116,7 @@ def caveats(record: Record, findings: Sequence[Finding]) -> str:
         "outage": sum(each.code == "stopped-serving" for each in findings),
         "unconfirmed counterexample": (record.folder / run_files.COUNTEREXAMPLE_FOLDER).exists(),
         "search that tried nothing": record.metadata.is_search_empty,
+        "nemesis that cut no link": any(each.code == "no-link-cut" for each in findings),
     }
     return " and ".join(f"{n:d} {name}{'s' if n > 1 else ''}" for name, n in counts.items() if n)
 

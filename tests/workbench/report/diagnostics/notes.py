@@ -97,6 +97,17 @@ TEMPLATES: dict[Code, Template] = {
         "Increase --time-limit, so that the test also has periods in which a majority is "
         "connected.",
     ),
+    "no-link-cut": Template(
+        "No partition cut any link",
+        cases={
+            "one-node": case("the cluster has only one node", "Use --node-count 3 or more."),
+            "empty": case(
+                "the nemesis chose only {kinds:and}, which cannot separate {node_count} nodes",
+                "Use --partition-kinds one, which always isolates a node.",
+            ),
+            "not-started": case("the test ended before one could start", "Increase --time-limit."),
+        },
+    ),
     "stopped-serving": Template(
         "The cluster stopped serving",
         "nothing was served from {start:seconds} to <{end:seconds}><{is_final}the end of the run>. "
