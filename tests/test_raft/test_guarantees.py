@@ -44,6 +44,7 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
         f"less than {raft.MAX_TIMEOUT:g} s",
         f"from {raft.MIN_TIMEOUT:g} s to at most {raft.MAX_TIMEOUT:g} s",
         f"after {commits} commits",
+        f"{raft.MAX_BACKLOG:,} are waiting",
         f"{raft.SESSION_WINDOW // (raft.MAX_REPLY_SIZE + raft.REPLY_OVERHEAD)} large transactions",
         f"{raft.MAX_REQUEST_SIZE / 1e3:g} kB of JSON",
         f"{raft.MAX_NESTING} levels",
@@ -97,6 +98,10 @@ def test_a_read_has_the_same_limit_on_its_json_as_a_write(part: str, text: str) 
         cluster.request("n0", {"type": "read", "key": key}, client)
         assert [reply["body"]["type"] for reply in cluster.inbox] == expected
         cluster.inbox.clear()
+
+
+def test_unknown_fields_do_not_count_toward_the_size_of_a_request() -> None:
+    assert started().ask("n1", {**write(7), "comment": 2 * LARGE}) == WRITE_OK
 
 
 @pytest.mark.parametrize("body", [READ, txn(["w", 1, None])], ids=["reads", "entries"])
