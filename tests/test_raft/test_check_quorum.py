@@ -55,6 +55,7 @@ def test_a_snapshot_reaches_the_only_live_follower_although_packets_are_lost(
 
 
 def test_reads_go_on_if_a_follower_is_down_and_the_leader_drops_large_messages(seed: int) -> None:
+    """The lost write must fill the window. A smaller one is repeated in place of heartbeats."""
     cluster = LossyCluster(seed)
     cluster.kill("n2")
     cluster.lost = lambda message: message["src"] == "n0" and packets(message) > 1
