@@ -11,7 +11,7 @@ server that has no replication. So does this file, and each further part builds 
 2. Raft: the nodes agree on a log of commands. Elections, replication and reads come first, and then
    timing and snapshots.
 3. The replicated store: a `Server` that passes its requests through that log.
-4. Durability: a node's file, and how a node starts if it has none.
+4. Durability: a node's file, how a node starts if it has none, and how to restore a cluster.
 5. Helpers that all parts may call, such as transactions and validation. They teach no Raft.
 
 To learn Raft, read parts 1 and 2. Section and figure numbers refer to the Raft paper (Ongaro and
@@ -1543,6 +1543,8 @@ class Sessions:
 # ==================================================================================================
 
 FILE_FORMAT = 2
+RESTART_HINT = "Then restart the node, but never with a copy of its file (see tests/LIMITS.md)."
+RESTORE_HINT = "Do not start any node with this folder. Restore again, into another folder."
 
 
 class DamageError(Exception):
@@ -1572,7 +1574,7 @@ class RecordFile:
 
     def read(self) -> Iterator[Body]:
         """Yields the records, up to a torn one. Raises DamageError."""
-        line = self.file.readline()
+        line = self.file.readline(self.length)  # a foreign file may be one huge line
         digits = line[9:25]
         if not (digits.isdigit() and line == self.length_line(int(digits))):
             raise DamageError("its first line has a wrong checksum")
@@ -1640,9 +1642,9 @@ class FileStorage(Storage):
     operation fails, the node exits, because nobody knows then what is on the disk.
     """
 
-    def __init__(self, node: Node, folder: Path) -> None:
+    def __init__(self, node: Node, folder: Path, error_hint: str = RESTART_HINT) -> None:
         check_file_name(node.node_id)
-        self.node = node
+        self.node, self.error_hint = node, error_hint
         self.path = folder / f"{node.node_id}.raft"
         self.new_path = folder / f"{node.node_id}.raft.new"
         self.header = {"format": FILE_FORMAT, "node": node.node_id, "nodes": sorted(node.node_ids)}
@@ -1700,7 +1702,7 @@ class FileStorage(Storage):
         if header | {"node": self.header["node"]} != self.header:
             raise SystemExit(
                 f"{self.path} was written for {encode(header)}, not for {encode(self.header)}. "
-                "Run the same version and nodes as before, or use another --data-dir."
+                'Run the same version and nodes, or see "After a wrong start" in tests/LIMITS.md.'
             )
         if header != self.header:
             raise DamageError(f"it is a copy of the file of {header['node']}")
@@ -1757,10 +1759,9 @@ class FileStorage(Storage):
         try:
             yield
         except BlockingIOError:
-            hint = "Stop it, or use another --data-dir."
-            raise SystemExit(f"{self.path} is locked by another process. {hint}") from None
+            raise SystemExit(f"{self.path} is locked by another process. Stop it first.") from None
         except OSError as error:
-            hint = "Check that the disk works, has space, and is writable. Then restart the node."
+            hint = f"Check that the disk works, has space, and is writable. {self.error_hint}"
             raise SystemExit(f"{self.path} cannot be used: {error}. {hint}") from None
 
 
@@ -1772,9 +1773,9 @@ def check_file_name(name: str) -> None:
 
 
 def open_locked(path: Path, mode: str) -> IO[bytes]:
-    """Opens and locks a file. Raises BlockingIOError if another process has locked it."""
+    """Opens and locks a file, which only readers may share. Raises BlockingIOError if in use."""
     file = open(path, mode)  # noqa: SIM115
-    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    fcntl.flock(file, (fcntl.LOCK_SH if mode == "rb" else fcntl.LOCK_EX) | fcntl.LOCK_NB)
     return file
 
 
@@ -1899,9 +1900,8 @@ class Recovery:
             self.has_warned = True
             self.node.log(
                 f"cannot recover yet: only {intact} of {len(self.node.node_ids)} nodes have the "
-                "cluster's state, so acknowledged writes could be lost. If this persists, stop "
-                "all nodes, and start them with their latest files, or with a new, empty folder as "
-                "--data-dir, which discards all data"
+                "cluster's state, so acknowledged writes could be lost. If this persists, delete "
+                'nothing, and see "Restoring a cluster" in tests/LIMITS.md'
             )
 
 
@@ -1922,7 +1922,7 @@ class Startup:
 
     def load(self) -> None:
         if self.folder is None:
-            self.node.log("state is in memory only; use --data-dir to keep it across restarts")
+            self.node.log("state is in memory only; read tests/LIMITS.md before adding --data-dir")
             self.recover()
             return
         storage = self.storage = FileStorage(self.node, self.folder)
@@ -1943,10 +1943,8 @@ class Startup:
 
     def on_damage(self, problem: str) -> None:
         if not self.node.other_node_ids:
-            raise SystemExit(
-                f"{problem}. There is no peer to recover from. Restore it from a backup, or start "
-                "with a new, empty folder as --data-dir, which discards all data."
-            )
+            hint = 'Keep the file, and see "Restoring a cluster" in tests/LIMITS.md.'
+            raise SystemExit(f"{problem}. There is no peer to recover from. {hint}")
         self.node.log(f"{problem}. It will be moved to a subfolder when the node rejoins")
         self.is_damaged = True
         self.recover()
@@ -1986,6 +1984,55 @@ class Startup:
             self.recovery.start()
             status = Status(self.process_id, self.is_damaged, self.recovery.highest_term)
         self.node.reply(msg, {"type": "probe_res", **status._asdict()})
+
+
+def restore_cluster(source: Path, folder: Path) -> None:
+    """Writes a file for each node, with the term, snapshot and log of `source`. Exits on errors.
+
+    The cluster then holds what that file held, and any other write is lost. With files of different
+    ages, some nodes would have forgotten votes and acknowledgements that others still count on.
+    Equal logs are a legal state of Raft: any next leader has all the entries, and commits them.
+    """
+    try:
+        records = RecordFile(source, "rb").read()
+        nodes = list(nodes_in_header(next(records, {})))
+        storages = [FileStorage(node, folder, RESTORE_HINT) for node in nodes]
+        state, log = storages[0].parse(records)
+    except BlockingIOError:
+        raise SystemExit(f"{source} is locked by a running node. Stop all nodes first.") from None
+    except Exception as error:  # even a file with correct checksums may hold anything
+        hint = "Pass a node's intact .raft file, or a backup, to the raft.py that wrote it."
+        raise SystemExit(f"Cannot restore {source}: {str(error) or repr(error)}. {hint}") from None
+
+    for storage in storages:  # lock all first: a node may be running there, without a file yet
+        with storage.exit_on_error():
+            names = os.listdir(folder) if folder.exists() else []
+            if taken := [folder / name for name in names if name.endswith((".raft", ".raft.new"))]:
+                raise SystemExit(f"{taken[0]} exists. Keep it, and restore into a new folder.")
+            storage.lock()
+    for storage in storages:
+        for number, chunk in enumerate(log.snapshot.chunks):
+            storage.add_chunk(number, chunk)
+        storage.save(HardState(state.term), log)
+
+    if log.last < state.vote_floor:
+        print(f"Warning: {source} lacks data, because its node had not caught up after a repair.")
+    ids = ", ".join(node.node_id for node in nodes)
+    print(f"Restored {ids} in {folder}, up to term {log.last.term}, index {log.last_index}")
+
+
+def nodes_in_header(header: Body) -> Iterator[Node]:
+    """Yields the nodes that a file's first record lists, as if after init. Raises ValueError."""
+    if header.get("format") != FILE_FORMAT:
+        raise ValueError(f"its format is {header.get('format')!r}, not {FILE_FORMAT}")
+    ids: Any = header.get("nodes")
+    are_names = type(ids) is list and all(id and type(id) is str for id in ids)
+    if not (are_names and header.get("node") in ids and len(set(ids)) == len(ids)):
+        raise ValueError(f"its header does not list valid node ids: {shorten(encode(header))}")
+    for id in ids:
+        node = Node()
+        node.node_id, node.node_ids = id, ids
+        yield node
 
 
 # ==================================================================================================
@@ -2234,7 +2281,7 @@ def configure_gc() -> None:
 def data_folder(text: str) -> Path:
     """Returns the absolute path of a --data-dir. Exits if a later start could mistake it."""
     if not text:  # as from a shell variable that is not set
-        hint = 'Pass an absolute path, such as --data-dir "$PWD/data"'
+        hint = 'Pass the same folder as before. A new cluster can use --data-dir "$PWD/data"'
         raise SystemExit(f"--data-dir or $MAELSTROM_DATA_DIR is empty. {hint}, or --in-memory.")
     path = Path(expanduser(text))
     temporary_folders = "/tmp", os.environ.get("TMPDIR") or "/tmp"
@@ -2263,18 +2310,24 @@ def main() -> None:
         "is $MAELSTROM_DATA_DIR. Without either, the state is in memory only",
     )
     add("--in-memory", action="store_true", help="write no files, even if a folder is given")
-    parser.set_defaults(data_dir=os.environ.get("MAELSTROM_DATA_DIR"))
+    add("--restore", metavar="FILE", action="append", help="restore a cluster into DIR, and exit")
     args = parser.parse_args()
     configure_gc()
+    if args.restore:
+        if len(args.restore) > 1 or not args.data_dir or args.in_memory or args.unreplicated:
+            parser.error("to restore, pass one --restore FILE, --data-dir NEW, and no other option")
+        restore_cluster(Path(args.restore[0]), data_folder(args.data_dir))
+        return
 
+    data_dir = os.environ.get("MAELSTROM_DATA_DIR") if args.data_dir is None else args.data_dir
     node = Node()
     node.fail_stop = True  # Raft tolerates a node that stops, but not one that is half-updated
     if args.unreplicated:
         Server(node)
-    elif args.in_memory or args.data_dir is None:
+    elif args.in_memory or data_dir is None:
         Startup(ReplicatedServer(node), folder=None)
     else:
-        Startup(ReplicatedServer(node), data_folder(args.data_dir))
+        Startup(ReplicatedServer(node), data_folder(data_dir))
     node.main()
 
 

@@ -168,6 +168,7 @@ def test_the_front_pages_node_by_hand_keeps_its_value(folder: Path) -> None:
     ((script, last_line),) = re.findall(r"```sh\n([^`]*)```\n\nThe last line is `(.*)`", FRONT_PAGE)
     out = subprocess.check_output(["sh", "-ec", script], cwd=folder, text=True)
     assert '"txn_ok"' in out and out.splitlines()[-1] == last_line
+    assert f"{last_line}\nRestored n1 " in out
 
 
 def test_the_front_pages_conformance_failure_is_real(tmp_path: Path) -> None:

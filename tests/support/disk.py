@@ -164,7 +164,7 @@ class Disk:
     """
 
     O_RDONLY, R_OK, W_OK = os.O_RDONLY, os.R_OK, os.W_OK
-    LOCK_EX, LOCK_NB = fcntl.LOCK_EX, fcntl.LOCK_NB
+    LOCK_SH, LOCK_EX, LOCK_NB = fcntl.LOCK_SH, fcntl.LOCK_EX, fcntl.LOCK_NB
 
     def __init__(self) -> None:
         self.reset()

@@ -54,11 +54,17 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
         f"add {raft.SNAPSHOT_THRESHOLD / 1e6:g} MB",
         f"{raft.MESSAGE_SIZE / 1e3:g} kB per round trip",
         *("13 times", "PID 1", "1 Mbit/s"),  # these are not the store's constants
-        *("1. ", "2. ", "3. "),  # numbered lists
     ):
         assert f" {phrase}" in page
         page = page.replace(phrase, "")
-    assert not re.findall(r"\d+", re.sub("`.*?`", "", page)), "a number has no constant"
+    prose = re.sub(r"`.*?`|\n\d\. ", "", page)  # without code, and the numbers of steps
+    assert not re.findall(r"\d+", prose), "a number has no constant"
+
+
+def test_the_sections_that_messages_name_are_on_the_page_of_limits() -> None:
+    page = (ROOT / "tests" / "LIMITS.md").read_text("utf-8")
+    titles = re.findall(r'"([\w ]+)" in tests/LIMITS', (ROOT / "raft.py").read_text("utf-8"))
+    assert titles and all(f"# {title}\n" in page for title in titles)
 
 
 # No request can take the cluster down
@@ -357,7 +363,7 @@ def test_damage_is_detected_anywhere_in_the_file(
 def test_damage_is_detected_by_a_single_node_which_then_exits(tmp_path: Path) -> None:
     cluster, path = filled(1, tmp_path), tmp_path / "n0.raft"
     path.write_bytes(data := path.read_bytes()[:-1])
-    with pytest.raises(Exited, match=r"n0\.raft is damaged: .* no peer .* discards all data"):
+    with pytest.raises(Exited, match=r"n0\.raft is damaged: .* no peer .*Restoring a cluster"):
         cluster.start("n0")
     assert path.read_bytes() == data
 
@@ -418,7 +424,7 @@ def test_a_node_that_lost_its_state_repairs_itself_only_from_enough_peers(
     for _ in range(2):
         cluster.advance(10)
         assert [cluster.ask(node_id, READ)["code"] for node_id in cluster.ids] == [11, 11, 11]
-        assert re.search("cannot recover yet.* discards all data", cluster.log_of("n1"))
+        assert re.search("cannot recover yet.*Restoring a cluster", cluster.log_of("n1"))
         cluster.start(*cluster.ids)  # the nodes must still refuse to serve after a restart
 
 

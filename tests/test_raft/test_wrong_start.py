@@ -1,4 +1,4 @@
-"""Follows "After a wrong start" in LIMITS.md, for a cluster that still serves its data."""
+"""Follows "Repairing a node" in LIMITS.md, after a wrong start that the cluster has survived."""
 
 from __future__ import annotations
 
