@@ -1543,7 +1543,8 @@ class Sessions:
 # ==================================================================================================
 
 FILE_FORMAT = 2
-RESTART_HINT = "Then restart the node, but never with a copy of its file (see tests/LIMITS.md)."
+SEE_RESTORING = 'see "Restoring a cluster" in tests/LIMITS.md'
+RESTART_HINT = "Then restart the node, but never with an older copy of its file (tests/LIMITS.md)."
 RESTORE_HINT = "Do not start any node with this folder. Restore again, into another folder."
 
 
@@ -1759,7 +1760,8 @@ class FileStorage(Storage):
         try:
             yield
         except BlockingIOError:
-            raise SystemExit(f"{self.path} is locked by another process. Stop it first.") from None
+            hint = "Check whether this node is already running, or --data-dir is mistyped."
+            raise SystemExit(f"{self.path} is locked by another process. {hint}") from None
         except OSError as error:
             hint = f"Check that the disk works, has space, and is writable. {self.error_hint}"
             raise SystemExit(f"{self.path} cannot be used: {error}. {hint}") from None
@@ -1900,8 +1902,7 @@ class Recovery:
             self.has_warned = True
             self.node.log(
                 f"cannot recover yet: only {intact} of {len(self.node.node_ids)} nodes have the "
-                "cluster's state, so acknowledged writes could be lost. If this persists, delete "
-                'nothing, and see "Restoring a cluster" in tests/LIMITS.md'
+                f"cluster's state, so writes could be lost. If this persists, {SEE_RESTORING}"
             )
 
 
@@ -1943,8 +1944,7 @@ class Startup:
 
     def on_damage(self, problem: str) -> None:
         if not self.node.other_node_ids:
-            hint = 'Keep the file, and see "Restoring a cluster" in tests/LIMITS.md.'
-            raise SystemExit(f"{problem}. There is no peer to recover from. {hint}")
+            raise SystemExit(f"{problem}. There is no peer to recover from; {SEE_RESTORING}.")
         self.node.log(f"{problem}. It will be moved to a subfolder when the node rejoins")
         self.is_damaged = True
         self.recover()
@@ -1999,16 +1999,16 @@ def restore_cluster(source: Path, folder: Path) -> None:
         storages = [FileStorage(node, folder, RESTORE_HINT) for node in nodes]
         state, log = storages[0].parse(records)
     except BlockingIOError:
-        raise SystemExit(f"{source} is locked by a running node. Stop all nodes first.") from None
+        raise SystemExit(f"{source} is locked by a running node; {SEE_RESTORING}.") from None
     except Exception as error:  # even a file with correct checksums may hold anything
-        hint = "Pass a node's intact .raft file, or a backup, to the raft.py that wrote it."
+        hint = "Pass a readable, intact file that a node with this version of raft.py wrote."
         raise SystemExit(f"Cannot restore {source}: {str(error) or repr(error)}. {hint}") from None
 
     for storage in storages:  # lock all first: a node may be running there, without a file yet
         with storage.exit_on_error():
-            names = os.listdir(folder) if folder.exists() else []
-            if taken := [folder / name for name in names if name.endswith((".raft", ".raft.new"))]:
-                raise SystemExit(f"{taken[0]} exists. Keep it, and restore into a new folder.")
+            folder.mkdir(parents=True, exist_ok=True)
+            if old := [it for it in os.listdir(folder) if it.endswith((".raft", ".raft.new"))]:
+                raise SystemExit(f"{folder / old[0]} exists. Restore into a new, empty folder.")
             storage.lock()
     for storage in storages:
         for number, chunk in enumerate(log.snapshot.chunks):

@@ -30,6 +30,11 @@ def append(number: int) -> Body:
     return {"type": "txn", "txn": [["append", 1, number]], "msg_id": 10_000 + number}
 
 
+def stored(log: raft.Log) -> tuple[raft.Snapshot, list[raft.Entry]]:
+    """Returns the part of a log that is in its node's file."""
+    return log.snapshot, log.after(log.snapshot.last.log_index)
+
+
 def append_under_partitions(cluster: RaftCluster, numbers: range, rng: Random) -> None:
     """Has each number acknowledged by a bare majority, so that the nodes' files differ."""
     for number in numbers:
@@ -68,6 +73,7 @@ def test_restoring_the_best_file_of_a_majority_loses_nothing_twice_in_a_row(
 
     for total in 6, 12:
         append_under_partitions(cluster, range(total - 6, total), rng)
+        logs = {node_id: stored(node.log) for node_id, node in cluster.rafts.items()}
         cluster.kill(*cluster.ids)
         assert cluster.folder
         survivors = rng.sample(sorted(cluster.folder.glob("*.raft")), majority(size))
@@ -78,7 +84,8 @@ def test_restoring_the_best_file_of_a_majority_loses_nothing_twice_in_a_row(
         cluster.folder = next(folders)
         restore_cluster(best, cluster.folder)
         cluster.start(*cluster.ids)
-        assert len(cluster.rafts) == size  # no node needs a repair
+        if size > 1:  # a lone node has already appended to its log
+            assert [stored(node.log) for node in cluster.rafts.values()] == [logs[best.stem]] * size
         cluster.advance(3)
         assert cluster.ask(rng.choice(cluster.ids), READ)["value"] == [*range(total)]
         for number in range(total):
@@ -103,7 +110,9 @@ def backup(tmp_path: Path) -> Path:
     return write_records(tmp_path / "backup", HEADER, STATE)
 
 
-@pytest.mark.parametrize(("floor", "warns"), [([0, 0], False), ([3, 1], False), ([3, 2], True)])
+@pytest.mark.parametrize(
+    ("floor", "warns"), [([0, 0], False), ([3, 1], False), ([3, 2], True), ([4, 1], True)]
+)
 def test_a_file_that_had_not_caught_up_is_restored_with_a_warning_and_no_vote_floor(
     floor: list[int], warns: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -222,6 +231,7 @@ def test_other_options_are_refused(args: str, backup: Path) -> None:
         (lambda path: write_records(path, HEADER), "ends before the node's state"),
         (lambda path: write_records(path, HEADER | {"format": 1}, STATE), "format is 1, not 2"),
         (lambda path: write_records(path, STATE), "format"),
+        (lambda path: write_records(path, ["no header"]), "list"),
         (lambda path: write_records(path, HEADER, STATE | {"after": 7}), "cannot truncate"),
     ],
 )
@@ -242,7 +252,8 @@ def test_invalid_node_ids_are_refused(ids: Any, tmp_path: Path) -> None:
 
 def test_the_file_of_a_running_node_is_refused(tmp_path: Path) -> None:
     cluster = RaftCluster(1, tmp_path)
-    assert "locked by a running node" in refusal(tmp_path, "--restore n0.raft --data-dir new")
+    error = refusal(tmp_path, "--restore n0.raft --data-dir new")
+    assert re.search("locked by a running node.*Restoring a cluster", error)
     assert cluster.ask("n0", write(7)) == WRITE_OK
 
 
@@ -250,6 +261,12 @@ def test_the_file_of_a_running_node_is_refused(tmp_path: Path) -> None:
 def test_a_folder_that_has_a_nodes_file_is_refused(name: str, backup: Path, tmp_path: Path) -> None:
     backup.rename(tmp_path / name)
     assert f"{name} exists" in refusal(tmp_path, f"--restore {name} --data-dir .")
+
+
+def test_a_path_through_a_missing_folder_does_not_hide_a_nodes_file(tmp_path: Path) -> None:
+    path = write_records(tmp_path / "n0.raft", HEADER | {"nodes": ["n0"]}, STATE)
+    with pytest.raises(SystemExit, match=r"n0\.raft exists"):
+        restore_cluster(path, tmp_path / "missing" / "..")
 
 
 def test_a_folder_in_which_a_node_waits_for_a_repair_is_refused(backup: Path) -> None:

@@ -158,7 +158,7 @@ def test_a_node_whose_file_was_overwritten_exits_before_it_acknowledges(tmp_path
     backup = path.read_bytes()
     hear(node, "n0", append(1, (0, 0), 1))
     path.write_bytes(backup)
-    with pytest.raises(Exited, match="it was overwritten"):
+    with pytest.raises(Exited, match=r"it was overwritten.* never with an older copy"):
         hear(node, "n0", append(1, (1, 1), 2))
 
 
