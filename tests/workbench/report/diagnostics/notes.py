@@ -105,7 +105,11 @@ TEMPLATES: dict[Code, Template] = {
                 "the nemesis chose only {kinds:and}, which cannot separate {node_count} nodes",
                 "Use --partition-kinds one, which always isolates a node.",
             ),
-            "not-started": case("the test ended before one could start", "Increase --time-limit."),
+            "not-started": case(
+                "the test ended before one could start",
+                "If --nemesis includes corrupt, remove that fault, because it delays the others. "
+                "Otherwise, increase --time-limit.",
+            ),
         },
     ),
     "stopped-serving": Template(
