@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import closing
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -17,7 +18,7 @@ import pytest
 
 import raft
 from node import Body
-from raft import HardState, RecordFile, majority, restore_cluster
+from raft import DamageError, HardState, RecordFile, majority, restore_cluster
 from support.disk import Disk, power_loss_images
 from tools.cluster import READ, WRITE_OK, RaftCluster, Single, write
 
@@ -248,6 +249,21 @@ def test_an_unusable_file_is_refused(
 def test_invalid_node_ids_are_refused(ids: Any, tmp_path: Path) -> None:
     write_records(tmp_path / "backup", HEADER | {"nodes": ids}, STATE)
     assert re.search("node.id", refusal(tmp_path))
+
+
+def test_a_foreign_file_is_refused_without_reading_its_whole_first_line(backup: Path) -> None:
+    backup.write_bytes(bytes(100_000))
+    with closing(RecordFile(backup, "rb")) as records:
+        with pytest.raises(DamageError):
+            next(records.read())
+        assert records.file.tell() < 100
+
+
+def test_a_folder_that_a_node_would_refuse_is_refused(
+    backup: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TMPDIR", str(backup.parent))
+    assert "--data-dir new is relative" in refusal(backup.parent)
 
 
 def test_the_file_of_a_running_node_is_refused(tmp_path: Path) -> None:

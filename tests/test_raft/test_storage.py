@@ -128,7 +128,7 @@ def test_a_disk_error_while_installing_a_snapshot_stops_the_node(
     node = Single("n1", folder=tmp_path)
     hear(node, "n0", append(1, (0, 0), 1, 2))
     full = OSError(errno.ENOSPC, "No space left")
-    message = r"n1.raft cannot be used: \[Errno 28\] No space left\. "
+    message = r"n1.raft cannot be used: \[Errno 28\] No space left\. .* restart the node"
     with patch(operation, side_effect=full), pytest.raises(Exited, match=message):
         for chunk in chunks(5, 2, {"k0": 3}):
             assert not node.hear("n0", "install_snapshot", **chunk)["done"]
