@@ -2279,7 +2279,7 @@ def configure_gc() -> None:
 
 
 def data_folder(text: str) -> Path:
-    """Returns the absolute path of a --data-dir. Exits if a later start could mistake it."""
+    """Returns the absolute path of a node's --data-dir. Exits if a later start could mistake it."""
     if not text:  # as from a shell variable that is not set
         hint = 'Pass the same folder as before. A new cluster can use --data-dir "$PWD/data"'
         raise SystemExit(f"--data-dir or $MAELSTROM_DATA_DIR is empty. {hint}, or --in-memory.")
@@ -2316,7 +2316,7 @@ def main() -> None:
     if args.restore:
         if len(args.restore) > 1 or not args.data_dir or args.in_memory or args.unreplicated:
             parser.error("to restore, pass one --restore FILE, --data-dir NEW, and no other option")
-        restore_cluster(Path(args.restore[0]), data_folder(args.data_dir))
+        restore_cluster(Path(args.restore[0]), Path(expanduser(args.data_dir)).absolute())
         return
 
     data_dir = os.environ.get("MAELSTROM_DATA_DIR") if args.data_dir is None else args.data_dir

@@ -259,11 +259,14 @@ def test_a_foreign_file_is_refused_without_reading_its_whole_first_line(backup: 
         assert records.file.tell() < 100
 
 
-def test_a_folder_that_a_node_would_refuse_is_refused(
-    backup: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("folder", ["new", "~/new"])
+def test_the_folder_may_be_relative_even_in_the_temporary_folder(
+    folder: str, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("TMPDIR", str(backup.parent))
-    assert "--data-dir new is relative" in refusal(backup.parent)
+    for variable in "TMPDIR", "HOME":
+        monkeypatch.setenv(variable, str(backup.parent))
+    assert run(backup.parent, f"--restore backup --data-dir {folder}").returncode == 0
+    assert (backup.parent / "new" / "n0.raft").exists()
 
 
 def test_the_file_of_a_running_node_is_refused(tmp_path: Path) -> None:
