@@ -164,11 +164,14 @@ def test_the_front_page_quotes_map_apply() -> None:
     assert all(line.strip() in source for line in quote.splitlines())
 
 
-def test_the_front_pages_node_by_hand_keeps_its_value(folder: Path) -> None:
+def test_the_front_pages_node_by_hand_can_be_edited_and_run_again(folder: Path) -> None:
     ((script, last_line),) = re.findall(r"```sh\n([^`]*)```\n\nThe last line is `(.*)`", FRONT_PAGE)
-    out = subprocess.check_output(["sh", "-ec", script], cwd=folder, text=True)
-    assert '"txn_ok"' in out and out.splitlines()[-1] == last_line
-    assert f"{last_line}\nRestored n1 " in out
+    environment = os.environ | {"TMPDIR": str(folder.parent)}
+    for value in "7", "9", "7":
+        argv, expected = ["sh", "-ec", script.replace("7", value)], last_line.replace("7", value)
+        out = subprocess.check_output(argv, cwd=folder, env=environment, text=True)
+        assert '"txn_ok"' in out and out.splitlines()[-1] == expected
+        assert f"{expected}\nRestored n1 " in out
 
 
 def test_the_front_pages_conformance_failure_is_real(tmp_path: Path) -> None:
