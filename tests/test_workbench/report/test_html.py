@@ -291,6 +291,20 @@ def test_from_and_to_select_a_time_range(
     assert shown == [3, 4]
 
 
+@pytest.mark.parametrize(
+    ("is_valid", "finding_time", "expected"),
+    [(True, None, "1.8 --to 2.3"), (True, 1, "1.8 --to 2.3"), (False, 1, "0.8 --to 1.3")],
+)
+def test_the_suggested_time_range_has_an_operation_unless_it_has_the_failure(
+    is_valid: bool, finding_time: int | None, expected: str, tmp_path: Path
+) -> None:
+    """The first operation starts at 2 s."""
+    write_history(tmp_path, operations(10)[4:], Verdict.of(is_valid, {}))
+    time = finding_time and finding_time * SECOND
+    page.write_record(read_run(tmp_path), [Finding("duplicate-init-ok", nodes=["n0"], time=time)])
+    assert f"--from {expected}" in Page(tmp_path).text
+
+
 def test_report_of_a_long_run_is_small_but_shows_the_slowest_operation(tmp_path: Path) -> None:
     events = operations(15_000, latency=MILLISECOND, step=2 * MILLISECOND)
     slow = Op(7, "invoke", "broadcast", 77_777, 0, 30_000)
