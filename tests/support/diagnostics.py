@@ -164,13 +164,28 @@ FINDINGS = [
     example("misaddressed-reply", 5, case="to-itself", client="c1"),
     example("stdout-stuck", 0, case="no-newline", output=ECHO_OK),
     example("stdout-stuck", 0, case="closed"),
-    example("stdout-stuck", 0, case="silent"),
-    example("stdin-unread", 0, case="waiting", chain=[WAITING], until=2 * SECOND),
+    example("stdout-stuck", 0, case="silent", is_log_clean=True),
     example(
-        "stdin-unread", 0, case="starting", chain=[{"node": "n0", "since": 0}], until=10 * SECOND
+        "stdin-unread", 0, case="waiting", chain=[WAITING], until=2 * SECOND, is_log_clean=True
     ),
     example(
-        "stalled-handler", 0, 1, 2, type="echo", peer="lin-kv", received_at=SECOND, until=2 * SECOND
+        "stdin-unread",
+        0,
+        case="starting",
+        chain=[{"node": "n0", "since": 0}],
+        until=10 * SECOND,
+        is_log_clean=True,
+    ),
+    example(
+        "stalled-handler",
+        0,
+        1,
+        2,
+        type="echo",
+        peer="lin-kv",
+        received_at=SECOND,
+        until=2 * SECOND,
+        is_log_clean=True,
     ),
     example("node-unavailable", 0, case="silent", start=SECOND, duration=3 * SECOND),
     example("node-unavailable", 0, case="down"),

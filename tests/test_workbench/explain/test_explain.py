@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,7 @@ from workbench.model.options import Options
 from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Pipes, Record, RequestTimeout
 from workbench.model.verdict import reason, warning
+from workbench.report.diagnostics import render
 from workbench.report.summary import caveats
 from workbench.run.runner import Runner
 
@@ -61,6 +63,45 @@ def test_unread_stdin_is_reported_with_the_time_of_the_last_read(tmp_path: Path)
         Record(options(1), tmp_path, [], Journal([request]), metadata)
     )
     assert matches(finding, "stdin-unread", chain=[{"node": "n0", "since": 2 * SECOND}])
+
+
+@pytest.mark.parametrize(
+    ("failed_node", "failed_at", "has_hint"), [("n0", 2, False), ("n0", 5, True), ("n1", 2, True)]
+)
+@pytest.mark.parametrize(
+    ("code", "type", "sends_rpc", "unread_since"),
+    [
+        ("stdin-unread", "echo", True, SECOND),
+        ("stdin-unread", "init", False, 0),
+        ("stdout-stuck", "init", False, None),
+        ("stalled-handler", "echo", True, None),
+    ],
+)
+def test_no_other_cause_is_suggested_for_the_silence_of_a_node_that_had_logged_an_error(
+    code: str,
+    type: str,
+    sends_rpc: bool,
+    unread_since: int | None,
+    failed_node: str,
+    failed_at: int,
+    has_hint: bool,
+    tmp_path: Path,
+) -> None:
+    """The request times out at 4 s. A later error may be a result of the silence."""
+    request = Envelope(0, "c9", "n0", SECOND, type, '{"msg_id": 5}', [SECOND], 5)
+    rpc = [
+        Envelope(1, "n0", "n1", SECOND, "ping", '{"msg_id": 1}', [SECOND], 1),
+        Envelope(2, "n1", "n0", SECOND, "ping_ok", "{}", [SECOND], in_reply_to=1),
+    ]
+    timeout = RequestTimeout(4 * SECOND, 0, {"n0": Pipes(unread_since)})
+    metadata = Metadata(unanswered=[timeout], interruption=Finding("interrupted"))
+    run = Record(options(2), tmp_path, [], Journal([request, *rpc * sends_rpc]), metadata)
+    (tmp_path / "node-logs").mkdir()
+    log = f"{failed_at}.000  node.rb:7:in 'add': no key (KeyError)\n"
+    (tmp_path / "node-logs" / f"{failed_node}.log").write_text(log)
+    (finding,) = timeouts.unanswered_requests(run)
+    assert finding.code == code
+    assert bool(re.search(r"\n  \w", render(finding, run))) == has_hint  # a hint has this indent
 
 
 @pytest.mark.parametrize("evidence", ["this reply", "another reply", "a reply to a closed client"])

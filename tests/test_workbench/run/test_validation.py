@@ -169,6 +169,22 @@ def test_node_that_blocks_on_a_request_is_reported(
     assert chain[-1]["answered"] == is_answered
 
 
+def test_a_deadlock_is_not_blamed_on_waiting_if_the_peer_has_logged_an_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both nodes send a request, and stop reading. Another thread keeps the failed n1 alive."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(timeouts, "PIPE_LAG", 3 * SECOND)
+    bug = (
+        "send(other, 'read', msg_id=number); import threading; "
+        "threading.Thread(target=time.sleep, args=[99]).start(); assert me == 'n0'; time.sleep(99)"
+    )
+    node = runnable(tmp_path / "node", PEER_NODE.format(python=sys.executable, bug=bug))
+    cli.main(["test", "-w", "echo", "--bin", str(node), "--node-count", "2", *TWO_ECHOES])
+    find(saved_findings(tmp_path), "node-error", nodes=["n1"])
+    find(saved_findings(tmp_path), "stdin-unread", is_log_clean=False)
+
+
 def test_hint_for_missing_node_py_works(tmp_path: Path) -> None:
     node = tmp_path / "echo"
     shutil.copy(ROOT / "tests" / "nodes" / "echo.py", node)

@@ -9,13 +9,15 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from workbench.clock import MILLISECOND
+from workbench.clock import MILLISECOND, SECOND
 from workbench.explain.outcomes import MAX_FAILURE_FRACTION
+from workbench.model import tracebacks
 from workbench.model.finding import Code, Finding, merge_findings
 from workbench.model.history import client_events, node_faults
 from workbench.model.journal import Envelope, show_json
 from workbench.model.protocol import spelling
 from workbench.model.record import Call, Record, RequestTimeout
+from workbench.store import node_log
 
 PIPE_LAG = 300 * MILLISECOND  # the maximum delay in noticing that a process has read its stdin
 
@@ -48,7 +50,7 @@ def message_before_init(record: Record) -> Iterator[Finding]:
 def unanswered_requests(record: Record) -> list[Finding]:
     """Reports, for each timeout that affected the verdict, the first cause that can be proven."""
     causes = (_cause(record, *timeout) for timeout in _critical_timeouts(record))
-    return merge_findings(filter(None, causes))
+    return [_check_logs(record, cause) for cause in merge_findings(filter(None, causes))]
 
 
 def silent_nodes(record: Record) -> Iterator[Finding]:
@@ -80,7 +82,7 @@ def traced_request(record: Record) -> Iterator[Finding]:
     cause = None if unanswered_requests(record) else _cause(record, timeout, request)
     # Give one account: the route of a forwarded request already shows the reply that it stalled on.
     if cause and not (cause.code == "stalled-handler" and len(route) > 1):
-        yield replace(cause, severity="note")
+        yield replace(_check_logs(record, cause), severity="note")
         if cause.code in ("node-unavailable", "stalled-handler"):  # the request went no further
             return
     if call.reply:
@@ -149,6 +151,19 @@ def _cause(record: Record, timeout: RequestTimeout, request: Envelope) -> Findin
         if replied_at := _next_reply(record, request.dest, calls, timeout.time):
             return _silence(record, timeout, request, replied_at)
     return cause
+
+
+def _check_logs(record: Record, cause: Finding) -> Finding:
+    """Adds "is_log_clean": whether none of the silent nodes had logged an error by the timeout.
+
+    An error may have ended the thread that was to read or to reply. So a hint that names another
+    reason for the silence appears only if the logs are clean.
+    """
+    nodes = {*cause.nodes, *(link["node"] for link in cause.details.get("chain", []))}
+    until = cause.details.get("until", math.inf) / SECOND
+    logs = (log for log in record.folder.glob("node-logs/*.log") if log.stem in nodes)
+    lines = (text for log in logs for time, text in node_log.read(log) if time <= until)
+    return cause.with_details(is_log_clean=not any(tracebacks.logged_errors(lines)))
 
 
 def _next_reply(record: Record, node: str, calls: Iterable[Call], start: int) -> int | None:
@@ -225,7 +240,7 @@ def _stuck_stdout(record: Record, timeout: RequestTimeout, request: Envelope) ->
         return report(case="closed")
     has_printed = record.sent_by(node, request.sent_at, timeout.time)
     if request.type == "init" and pipes.unread_since is None and not has_printed:
-        return report(case="silent")
+        return report(case="silent", until=timeout.time)
     return None
 
 

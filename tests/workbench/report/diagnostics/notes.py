@@ -189,7 +189,8 @@ TEMPLATES: dict[Code, Template] = {
     "message-before-init": Template(
         "Message before init",
         "{node} received a message from {sender} before its own init",
-        "This also happens in Maelstrom. Queue or ignore such messages until init arrives.",
+        "This also happens in Maelstrom. If the node cannot handle such messages, queue or ignore "
+        "them until init arrives.",
         "<{messages[0]}>",
     ),
     "misaddressed-reply": Template(
@@ -219,9 +220,9 @@ TEMPLATES: dict[Code, Template] = {
             ),
             "silent": case(
                 "the node printed nothing on stdout after init",
-                "Reply to init, and flush stdout after each message. Python: print(text, "
-                "flush=True); Go: writer.Flush(); Java: out.flush(); Ruby: $stdout.sync = true; "
-                "Perl: $| = 1; C: fflush(stdout).",
+                "<{is_log_clean}Reply to init, and flush stdout after each message. Python: "
+                "print(text, flush=True); Go: writer.Flush(); Java: out.flush(); Ruby: "
+                "$stdout.sync = true; Perl: $| = 1; C: fflush(stdout).>",
             ),
         },
     ),
@@ -230,9 +231,13 @@ TEMPLATES: dict[Code, Template] = {
         "the node was not reading its input",
         quote="{lines}",
         cases={
-            "waiting": case("", "A node must keep reading stdin while it waits for a reply."),
+            "waiting": case(
+                "", "<{is_log_clean}A node must keep reading stdin while it waits for a reply.>"
+            ),
             "starting": case(
-                "", "If the node is still starting, make it start faster or run fewer nodes."
+                "",
+                "<{is_log_clean}If the node is still starting, make it start faster or run fewer "
+                "nodes.>",
             ),
         },
         extra=lambda fields: {
@@ -243,8 +248,8 @@ TEMPLATES: dict[Code, Template] = {
         "Request to {node} timed out",
         "the node received a reply from {peer} at {received_at:seconds}, and sent nothing until "
         "the timeout at {until:seconds}",
-        "Reply to the {type}. If the handler is still waiting, make sure that the node keeps "
-        "processing its input meanwhile.",
+        "<{is_log_clean}Reply to the {type}. If the handler is still waiting, make sure that the "
+        "node keeps processing its input meanwhile.>",
         "<Request: {messages[0]}\nReply from {peer}: {messages[2]}>",
     ),
     "node-unavailable": Template(
