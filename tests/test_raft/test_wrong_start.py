@@ -1,76 +1,338 @@
-"""Follows "Repairing a node" in LIMITS.md, after a wrong start that the cluster has survived."""
+"""Follows "After a wrong start" in LIMITS.md, and the procedures that it links to.
+
+If you change a step on that page, change it here too.
+"""
 
 from __future__ import annotations
 
 import shutil
+import tempfile
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import Random
 
 import pytest
 
-from tools.cluster import WRITE_OK, RaftCluster, write
+from raft import restore_cluster
+from tools.cluster import READ, WRITE_OK, RaftCluster, write
+
+MINUTE = 60
+VALUE = 7  # of every key
+FOREIGN_KEYS = range(100, 130)  # the keys that another cluster has written
+
+
+@pytest.fixture(autouse=True)
+def skip_syncs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raft.sync", lambda descriptor: None)
 
 
 class Operator:
-    """Runs a cluster, sometimes starts a node wrongly, and remembers what was acknowledged."""
+    """Runs a cluster, and knows its commands, its logs and the keys that were acknowledged."""
 
-    def __init__(self, folder: Path, size: int, seed: int) -> None:
-        self.right, self.typo = folder / "data", folder / "dtaa"
+    def __init__(self, root: Path, size: int, seed: int) -> None:
+        self.root, self.right, self.typo = root, root / "data", root / "dtaa"
         self.cluster = RaftCluster(size, self.right, seed=seed)
         self.keys = list[int]()
+        self.folders: dict[str, Path | None] = dict.fromkeys(self.cluster.ids, self.right)
+        self.left_at = dict[str, float]()  # when each node last stopped using its right folder
+        self.wrongly_started = set[str]()
+        self.has_restored = False
+        self.written_back = set[int]()  # the keys that survived only because they were read
 
-    def start(self, node_id: str, folder: Path | None) -> None:
+    def start(self, folder: Path | None, *node_ids: str) -> None:
+        """Starts or restarts these nodes, and waits a moment."""
+        self.stop(*node_ids)
+        self.folders |= dict.fromkeys(node_ids, folder)
+        if folder != self.right:
+            self.wrongly_started.update(node_ids)
         self.cluster.folder = folder
-        self.cluster.start(node_id)
-        self.cluster.advance(3)
+        self.cluster.start(*node_ids)
+        self.cluster.advance(5)
 
-    def write(self, node_id: str, *absent: str) -> None:
-        """Writes a new key at a node. The absent nodes miss it, and stay cut off."""
-        for other in absent:
-            self.cluster.cut(other)
+    def stop(self, *node_ids: str) -> None:
+        for node_id in filter(self.is_running, node_ids):
+            if self.folders[node_id] == self.right:
+                self.left_at[node_id] = self.cluster.time
+            self.cluster.kill(node_id)
+
+    def is_running(self, node_id: str) -> bool:
+        return node_id in self.cluster.servers
+
+    def write(self, count: int = 1) -> None:
+        """Writes new keys."""
         self.cluster.advance(2)
-        assert self.cluster.ask(node_id, write(7, key=len(self.keys))) == WRITE_OK
-        self.keys.append(len(self.keys))
+        for key in range(len(self.keys), len(self.keys) + count):
+            assert self.cluster.ask(self.cluster.leader(), write(VALUE, key)) == WRITE_OK
+            self.keys.append(key)
 
-    def repair(self, node_id: str) -> None:
-        """Restarts a node without its files. Deleting them stands for moving them aside."""
-        self.cluster.kill(node_id)
-        for folder in self.right, self.typo:
-            for path in folder.glob(f"{node_id}.*"):
-                path.unlink()
-        self.start(node_id, self.right)
+    def serves(self) -> bool:
+        leader = self.cluster.leader()
+        return bool(leader) and self.cluster.ask(leader, READ).get("code") not in (0, 11)
 
-    def lost_keys(self, node_id: str) -> list[int]:
-        txn = [["r", key, None] for key in self.keys]
-        reply = self.cluster.ask(node_id, {"type": "txn", "txn": txn})
-        return [key for _, key, value in reply["txn"] if value is None]
+    def read(self, keys: Sequence[int]) -> set[int]:
+        """Returns those of the keys whose values the cluster serves."""
+        if not self.serves():
+            return set()
+        txn = [["r", key, None] for key in keys]
+        reply = self.cluster.ask(self.cluster.leader(), {"type": "txn", "txn": txn})
+        return {key for _, key, value in reply["txn"] if value == VALUE}
+
+    def serves_all_data(self) -> bool:
+        return self.read(self.keys) == set(self.keys)
+
+    def new_folder(self) -> Path:
+        return Path(tempfile.mkdtemp(dir=self.root))
+
+    def copy_folders(self) -> None:
+        for folder in filter(Path.exists, [self.right, self.typo]):
+            shutil.copytree(folder, self.new_folder(), dirs_exist_ok=True)
+
+
+# The page
+
+
+def after_a_backup_or_a_foreign_file(operator: Operator) -> None:
+    operator.stop(*operator.wrongly_started)
+    operator.copy_folders()
+    restore(operator)
+
+
+def after_a_mistyped_folder_or_none(operator: Operator) -> None:
+    cluster = operator.cluster
+
+    # Step 1
+    operator.copy_folders()
+    for node_id in cluster.ids:
+        if not operator.is_running(node_id):
+            operator.start(operator.folders[node_id], node_id)
+    cluster.heal()
+    cluster.advance(MINUTE)
+
+    # Step 2
+    for node_id in sorted(operator.left_at, key=operator.left_at.__getitem__, reverse=True):
+        if "cannot recover yet" in cluster.nodes[node_id].log_lines[-1] and not operator.serves():
+            operator.start(operator.right, node_id)
+            cluster.advance(MINUTE)
+
+    # Step 3
+    if may_repair(operator):
+        for node_id in sorted(operator.wrongly_started):
+            repair(operator, node_id)
+    else:
+        restore(operator)
+
+
+def may_repair(operator: Operator) -> bool:
+    ids = operator.cluster.ids
+    logs = map(operator.cluster.log_of, ids)
+    return (
+        len(ids) > 1
+        and all(map(operator.is_running, ids))
+        and all("has caught up" in log for log in logs if "has no state yet" in log)
+        and operator.serves_all_data()
+    )
+
+
+def repair(operator: Operator, node_id: str) -> None:
+    restart_without_files(operator, node_id)
+    operator.cluster.until(lambda: "has caught up" in operator.cluster.log_of(node_id))
+
+
+def restart_without_files(operator: Operator, node_id: str) -> None:
+    operator.stop(node_id)
+    for folder in operator.right, operator.typo:
+        aside = operator.new_folder()
+        for path in list(folder.glob(f"{node_id}.*")):
+            shutil.move(path, aside)
+    operator.start(operator.right, node_id)
+
+
+def restore(operator: Operator) -> None:
+    """Tries all files in turn, since their terms cannot be compared across a wrong start."""
+    cluster = operator.cluster
+
+    def restore_and_read(file: Path) -> set[int]:
+        operator.stop(*cluster.ids)
+        restore_cluster(file, folder := operator.new_folder())
+        operator.start(folder, *cluster.ids)
+        cluster.until(cluster.leader, MINUTE)
+        return operator.read([*operator.keys, *FOREIGN_KEYS])
+
+    saved = operator.read(operator.keys)
+    contents = {file: restore_and_read(file) for file in sorted(operator.root.glob("*/*.raft"))}
+    clean = [file for file, keys in contents.items() if keys.isdisjoint(FOREIGN_KEYS)]
+    final = restore_and_read(max(clean, key=lambda file: len(contents[file])))
+    operator.written_back = saved.union(*contents.values()).difference(final, FOREIGN_KEYS)
+    for key in operator.written_back:
+        assert cluster.ask(cluster.leader(), write(VALUE, key)) == WRITE_OK
+    operator.has_restored = True
+
+
+# Mistakes
+
+
+def run_a_foreign_file_that_leads(operator: Operator) -> None:
+    """The mistyped folder is that of another cluster, with a higher term and a longer log.
+
+    Afterwards, reads can look right although a follower lacks an acknowledged write.
+    """
+    other = RaftCluster(3, operator.typo)
+    for _ in range(3):
+        other.start(*other.ids)
+        other.advance(5)
+    for key in FOREIGN_KEYS:
+        assert other.ask(other.leader(), write(VALUE, key)) == WRITE_OK
+    other.advance(1)
+    other.kill(*other.ids)
+
+    operator.cluster.advance(1)
+    operator.stop("n2")
+    operator.write(10)
+    operator.start(operator.typo, "n2")
+    operator.stop("n2")
+    operator.cluster.advance(5)
+
+
+def run_a_backup(operator: Operator) -> None:
+    """n1 forgets writes that only n0 has too, and forms a majority with n2."""
+    operator.write()
+    shutil.copytree(operator.right, operator.typo)
+    operator.stop("n2")
+    operator.write(10)
+    operator.stop("n0")
+    operator.start(operator.typo, "n1")
+    operator.start(operator.right, "n2")
+
+
+def mistype_one_folder(operator: Operator) -> None:
+    operator.write()
+    operator.start(operator.typo, "n0")
+    operator.write(20)
+
+
+def mistype_all_folders(operator: Operator) -> None:
+    """The nodes start an empty store."""
+    operator.write(20)
+    operator.start(operator.typo, *operator.cluster.ids)
+    operator.write()
+
+
+def forget_all_folders(operator: Operator) -> None:
+    """After a rolling restart, the latest writes are only in memory."""
+    operator.write()
+    for node_id in operator.cluster.ids:
+        operator.start(None, node_id)
+    operator.write(20)
+
+
+def forget_all_folders_and_cut_off_a_node(operator: Operator) -> None:
+    """n2 restarts, and cannot rejoin. Repairing another node now would stop the cluster."""
+    forget_all_folders(operator)
+    operator.cluster.cut("n2")
+    operator.start(None, "n2")
+
+
+def forget_all_folders_during_an_outage(operator: Operator) -> None:
+    """As above, but the operator cannot reconnect n2. Its links return only later."""
+    forget_all_folders(operator)
+    cluster, end = operator.cluster, operator.cluster.time + 1.5 * MINUTE
+    cluster.lost = lambda message: cluster.time < end and "n2" in (message["src"], message["dest"])
+    operator.start(None, "n2")
+
+
+def restart_two_nodes_together_without_folders(operator: Operator) -> None:
+    """Only n0 has the latest writes, in memory. It needs n2's old file to form a majority."""
+    operator.write()
+    operator.start(None, "n0")
+    operator.start(None, "n1")
+    operator.stop("n2")
+    operator.write(20)
+    operator.start(None, "n1", "n2")
+    assert not operator.serves()
+
+
+def assert_nothing_is_lost(operator: Operator) -> None:
+    """Checks the replicas, and the data after a failover."""
+    cluster = operator.cluster
+    cluster.advance(5)
+    replicas = [dict(server.state_machine.map) for server in cluster.servers.values()]
+    assert replicas == [dict.fromkeys(operator.keys, VALUE)] * len(cluster.ids)
+    operator.stop(leader := cluster.leader())
+    cluster.advance(5)
+    assert len(cluster.ids) == 1 or operator.serves_all_data()
+    operator.start(operator.folders[leader], leader)
+    for node_id in cluster.ids:  # each node must have the data on its disk again
+        operator.stop(node_id)
+    for node_id in cluster.ids:
+        operator.start(operator.folders[node_id], node_id)
+    assert operator.serves_all_data()
+
+
+Mistake = Callable[[Operator], None]
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("mistake", [run_a_foreign_file_that_leads, run_a_backup])
+def test_the_steps_after_a_backup_or_a_foreign_file_lose_nothing(
+    mistake: Mistake, seed: int, tmp_path: Path
+) -> None:
+    operator = Operator(tmp_path, 3, seed)
+    mistake(operator)
+    after_a_backup_or_a_foreign_file(operator)
+    assert_nothing_is_lost(operator)
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize(
+    ("mistake", "size", "has_restored", "written_back"),
+    [
+        (mistype_one_folder, 3, False, 0),
+        (mistype_all_folders, 1, True, 1),
+        (mistype_all_folders, 3, True, 1),
+        (forget_all_folders, 1, True, 20),
+        (forget_all_folders, 5, False, 0),
+        (forget_all_folders_and_cut_off_a_node, 3, False, 0),
+        (forget_all_folders_during_an_outage, 3, True, 20),
+        (restart_two_nodes_together_without_folders, 3, False, 0),
+    ],
+)
+def test_the_steps_after_a_mistyped_folder_or_none_lose_nothing(
+    mistake: Mistake, size: int, has_restored: bool, written_back: int, seed: int, tmp_path: Path
+) -> None:
+    """An operator who did not know the keys would lose those that are written back."""
+    operator = Operator(tmp_path, size, seed)
+    mistake(operator)
+    after_a_mistyped_folder_or_none(operator)
+    assert_nothing_is_lost(operator)
+    assert (operator.has_restored, len(operator.written_back)) == (has_restored, written_back)
 
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("size", [3, 5])
 def test_moving_a_nodes_files_aside_after_a_wrong_start_loses_nothing(
-    size: int, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    size: int, seed: int, tmp_path: Path
 ) -> None:
     """After each wrong start, the node helps to commit a write that only a bare majority has."""
-    monkeypatch.setattr("raft.sync", lambda descriptor: None)
     operator, rng = Operator(tmp_path, size, seed), Random(seed)
     cluster = operator.cluster
     victim = rng.choice(cluster.ids)
-    operator.write(victim)
+    operator.write()
     shutil.copytree(operator.right, operator.typo)  # the first typo finds an older copy there
-    operator.write(victim)
+    operator.write()
     for folder in rng.sample([operator.typo, operator.typo, None], 3):
         peers = rng.sample(cluster.peers(victim), size - 1)
         absent, witnesses = peers[: size // 2], peers[size // 2 :]
-        operator.start(victim, folder)
-        operator.write(victim, *absent)
+        operator.start(folder, victim)
+        for node_id in absent:
+            cluster.cut(node_id)
+        operator.write()
 
         # The worst moment: the other nodes that have the write are cut off during the repair.
         cluster.heal()
         for node_id in witnesses:
             cluster.cut(node_id)
-        operator.repair(victim)
+        restart_without_files(operator, victim)
         cluster.heal()
         cluster.advance(3)
-        assert operator.lost_keys(victim) == []
+        assert operator.serves_all_data()
         assert "has caught up" in cluster.log_of(victim)
