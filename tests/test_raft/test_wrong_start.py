@@ -109,12 +109,20 @@ def after_a_mistyped_folder_or_none(operator: Operator) -> None:
     cluster.advance(MINUTE)
 
     # Step 2
+    is_corrected = any(operator.folders[id] == operator.right for id in operator.wrongly_started)
+    if is_corrected or any(
+        "no entries yet" in cluster.log_of(id) for id in operator.wrongly_started
+    ):
+        restore(operator)
+        return
+
+    # Step 3
     for node_id in sorted(operator.left_at, key=operator.left_at.__getitem__, reverse=True):
         if "cannot recover yet" in cluster.nodes[node_id].log_lines[-1] and not operator.serves():
             operator.start(operator.right, node_id)
             cluster.advance(MINUTE)
 
-    # Step 3
+    # Step 4
     if may_repair(operator):
         for node_id in sorted(operator.wrongly_started):
             repair(operator, node_id)
@@ -233,10 +241,10 @@ def forget_all_folders_and_cut_off_a_node(operator: Operator) -> None:
 
 
 def forget_all_folders_during_an_outage(operator: Operator) -> None:
-    """As above, but the operator cannot reconnect n2. Its links return only later."""
+    """As above, but the operator cannot reconnect n2. Its links return when n0 stops."""
     forget_all_folders(operator)
-    cluster, end = operator.cluster, operator.cluster.time + 1.5 * MINUTE
-    cluster.lost = lambda message: cluster.time < end and "n2" in (message["src"], message["dest"])
+    cluster, n0 = operator.cluster, operator.cluster.nodes["n0"]
+    cluster.lost = lambda msg: cluster.nodes.get("n0") is n0 and "n2" in (msg["src"], msg["dest"])
     operator.start(None, "n2")
 
 
@@ -249,6 +257,43 @@ def restart_two_nodes_together_without_folders(operator: Operator) -> None:
     operator.write(20)
     operator.start(None, "n1", "n2")
     assert not operator.serves()
+
+
+def leave_the_latest_writes_in_one_file(operator: Operator) -> None:
+    """n0 is stopped, and lags. Of the nodes that cannot recover, only n2 has a recent file."""
+    operator.write()
+    operator.start(None, "n1")
+    operator.stop("n0")
+    operator.write(20)
+    operator.start(None, "n1", "n2")
+
+
+def begin_an_empty_store_and_restart_two_nodes(operator: Operator) -> None:
+    """n2 keeps the empty store's log. Beside n0's old file, it would look like a good replica."""
+    operator.write(20)
+    operator.start(None, *operator.cluster.ids)
+    for key in range(5):
+        cas = {"type": "cas", "key": key, "from": 0, "to": 1}  # it fails, but is in the log
+        operator.cluster.ask("n2", cas)
+    operator.start(None, "n0", "n1")
+
+
+def correct_a_mistyped_folder(operator: Operator) -> None:
+    """n1 forgets entries that n0 has applied, and n2 replaces them. Reads cannot show that."""
+    operator.write()
+    operator.start(operator.typo, "n1")
+    operator.cluster.cut("n2")
+    for _ in range(5):
+        assert operator.cluster.ask("n0", write(VALUE, key=0)) == WRITE_OK
+    operator.cluster.heal()
+    operator.cluster.cut("n0")
+    operator.start(operator.right, "n1")
+    operator.write(3)
+
+
+def forget_all_folders_and_correct_one(operator: Operator) -> None:
+    forget_all_folders(operator)
+    operator.start(operator.right, operator.cluster.peers(operator.cluster.leader())[0])
 
 
 def assert_nothing_is_lost(operator: Operator) -> None:
@@ -294,6 +339,10 @@ def test_the_steps_after_a_backup_or_a_foreign_file_lose_nothing(
         (forget_all_folders_and_cut_off_a_node, 3, False, 0),
         (forget_all_folders_during_an_outage, 3, True, 20),
         (restart_two_nodes_together_without_folders, 3, False, 0),
+        (leave_the_latest_writes_in_one_file, 3, False, 0),
+        (begin_an_empty_store_and_restart_two_nodes, 3, True, 0),
+        (correct_a_mistyped_folder, 3, True, 0),
+        (forget_all_folders_and_correct_one, 3, True, 0),
     ],
 )
 def test_the_steps_after_a_mistyped_folder_or_none_lose_nothing(
