@@ -293,7 +293,12 @@ def test_from_and_to_select_a_time_range(
 
 @pytest.mark.parametrize(
     ("is_valid", "finding_time", "expected"),
-    [(True, None, "1.8 --to 2.3"), (True, 1, "1.8 --to 2.3"), (False, 1, "0.8 --to 1.3")],
+    [
+        (True, None, "1.99 --to 2.49"),
+        (True, 1, "1.99 --to 2.49"),
+        (True, 5, "4.99 --to 5.49"),
+        (False, 1, "0.80 --to 1.30"),
+    ],
 )
 def test_the_suggested_time_range_has_an_operation_unless_it_has_the_failure(
     is_valid: bool, finding_time: int | None, expected: str, tmp_path: Path

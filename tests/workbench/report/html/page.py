@@ -194,19 +194,20 @@ def _overview(record: Record, timeline: charts.Timeline) -> Iterator[str]:
         yield tag("h2", f"Timeline {span}" if timeline.is_zoomed else "Timeline")
         yield chart.html()
         folder = "/".join(record.folder.resolve().parts[-3:])
-        focus = _zoom_target(record, timeline) / SECOND
-        flags = f"--from {max(0, focus - 0.2):.1f} --to {focus + 0.3:.1f}"
+        start = max(0, _zoom_start(record, timeline))
+        flags = f"--from {start:.2f} --to {start + 0.5:.2f}"
         command = tag("code", escape(f"{launcher()} report {folder} {flags}"))
         yield tag("p", f"To zoom in: {command}", class_="note")
 
 
-def _zoom_target(record: Record, timeline: charts.Timeline) -> int:
-    """Returns a time (ns) to look at: a failed run's finding, or else the start of an operation."""
+def _zoom_start(record: Record, timeline: charts.Timeline) -> float:
+    """Returns a time in seconds: shortly before a failed run's finding, or else an operation."""
     if timeline.focus and not record.valid:
-        return timeline.focus
+        return timeline.focus / SECOND - 0.2
     near = timeline.focus or timeline.start
     starts = (op.start for op in timeline.operations)
-    return min(starts, key=lambda start: abs(start - near), default=near)
+    # The margin is small, because earlier messages could use up MAX_ZOOMED_MESSAGES.
+    return min(starts, key=lambda start: abs(start - near), default=near) / SECOND - 0.01
 
 
 def _messages(record: Record, timeline: charts.Timeline) -> str:
