@@ -276,6 +276,22 @@ def test_node_that_does_nothing_with_a_reply_is_reported(tmp_path: Path) -> None
     find(findings(run), "stalled-handler", nodes=["n0"], peer="lin-tso")
 
 
+@pytest.mark.parametrize(("callback", "is_log_clean"), [("None", True), ("1 / 0", False)])
+def test_the_logs_are_checked_for_a_timeout_in_a_valid_run(
+    callback: str, is_log_clean: bool, tmp_path: Path
+) -> None:
+    program = f"""
+@node.on("echo")
+def echo(msg):
+    if msg["body"]["echo"] == "a":
+        node.reply(msg, dict(type="echo_ok", echo="a"))
+    else:
+        node.rpc("lin-tso", dict(type="ts"), lambda reply: {callback})"""
+    ops = '[0 0 :echo "a"] [0.5 0 :echo "b"]'
+    run = simulate(tmp_path, program, f"-w echo --time-limit 1 --operations '{ops}'")
+    find(findings(run), "stalled-handler", severity="note", is_log_clean=is_log_clean)
+
+
 @pytest.mark.parametrize("time_limit", [0.1, 0.6])
 def test_a_timeout_has_one_account_with_its_own_reply(time_limit: float, tmp_path: Path) -> None:
     """n1 forwards a request, in the longer run two, and ignores the replies."""

@@ -119,6 +119,17 @@ Unhandled exception. System.AggregateException: One or more errors occurred.
 n1 got 7Traceback (most recent call last):
   File "/home/me/add.py", line 7, in add
 KeyError: 'x'""": ("KeyError: 'x'", "/home/me/add.py:7"),
+    """\
+  + Exception Group Traceback (most recent call last):
+  |   File "/home/me/add.py", line 20, in main
+  |     async with asyncio.TaskGroup() as group:
+  | ExceptionGroup: unhandled errors in a TaskGroup (1 sub-exception)
+  +-+---------------- 1 ----------------
+    | Traceback (most recent call last):
+    |   File "/home/me/add.py", line 7, in add
+    | KeyError: 'x'
+    +------------------------------------""": ("KeyError: 'x'", "/home/me/add.py:7"),
+    "./add:7:in `fetch': no x (KeyError)": ("./add:7:in `fetch': no x (KeyError)", ""),
     "error 10: n1 does not know 'gosip'": ("error 10: n1 does not know 'gosip'", ""),
     "n0 went on at 7:30": None,
 }

@@ -21,12 +21,13 @@ PYTHON_TRACEBACK = re.compile(r"(\S.*)?Traceback \(most recent call last\)")  # 
 # The first line of an error in Go, Rust, Ruby, Elixir, PHP or node.py.
 ERROR_START = re.compile(
     r"\bpanic: |\bfatal error:|^WARNING: DATA RACE|^thread '.*panicked at |"
-    r"\.rb:\d+:in .*\(\S+\)$|^\*\* \(\w|^(PHP )?\w[\w ]+: .* in \S+(:| on line )\d+$|"
+    r"\S:\d+:in [`'].*\(\S+\)$|^\*\* \(\w|^(PHP )?\w[\w ]+: .* in \S+(:| on line )\d+$|"
     r"^error \d+: |^the handler of '"
 )
 # Go prints "fatal error: ", the error and the newline in separate writes, so another goroutine's
 # log output can land on the same line. This pattern is used to strip that output.
 GO_INTERLEAVED_LOG = re.compile(r"(\bfatal error:\D*?) ?\d{4}/\d\d/\d\d \d\d:.*")
+GROUP_MARGIN = re.compile(r"^ +\| ")  # of the tracebacks in Python's ExceptionGroup
 INNER_PREFIX = " ---> "  # introduces an inner exception in C#
 STACK_FRAME = re.compile(r"\s+at \S.*[)\d]$")  # JavaScript, Java or C#
 SOURCE_LOCATION = re.compile(
@@ -54,7 +55,7 @@ def logged_errors(lines: Iterable[str]) -> Iterator[LoggedError]:
     in_python = False
     previous = ""
     for raw_line in lines:
-        line = GO_INTERLEAVED_LOG.sub(r"\1", raw_line)
+        line = GROUP_MARGIN.sub("", GO_INTERLEAVED_LOG.sub(r"\1", raw_line))
         is_indented = line[:1].isspace()
         if in_python and not is_indented:  # the error that ends a Python traceback
             yield _logged_error(line, places[::-1])
