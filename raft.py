@@ -1330,7 +1330,9 @@ class ReplicatedServer(Server):
         """Gives this node's leader the commands, and the reads as pairs of client and operation."""
         if leader.backlog() >= MAX_BACKLOG:
             # The error is indefinite, because an earlier leader may have logged a copy.
-            error = RPCError.timeout("the leader is overloaded; retry later")
+            error = RPCError.timeout(
+                "too many requests are waiting at the leader; retry later, or at another node"
+            )
             requests = (each for text in commands for each in Command(*json.loads(text)).requests)
             for client, op in [*reads, *((client, op) for client, op, _digest in requests)]:
                 self.reply(client, op, error.to_json())
@@ -1433,7 +1435,9 @@ class Forwarder:
         if request.op["msg_id"] is None:
             raise RPCError.malformed_request("a request needs a msg_id")
         if len(self.waiting) >= MAX_BACKLOG:
-            raise RPCError.temporarily_unavailable("too many requests are waiting; retry later")
+            raise RPCError.temporarily_unavailable(
+                "too many requests are waiting at this node; retry later, or at another node"
+            )
         self.waiting.append((self.node.now(), request))
 
     def forward_requests(self, raft: Raft) -> None:
@@ -1485,7 +1489,10 @@ class Forwarder:
         cutoff = self.node.now() - REQUEST_TIMEOUT
         while self.waiting and self.waiting[0][0] < cutoff:
             _, request = self.waiting.popleft()
-            error = RPCError.temporarily_unavailable("no leader")
+            error = RPCError.temporarily_unavailable(
+                "this node knows no leader, is not ready yet, or is busy; "
+                "retry later, or at another node"
+            )
             self.server.reply(request.client, request.op, error.to_json())
         while self.forwarded and self.forwarded[0].sent_at < cutoff:
             self.forwarded.popleft()
@@ -1522,7 +1529,11 @@ class Sessions:
     def reply_if_copy(self, digest: str, checked_index: int) -> Body | None:
         """Returns the reply for a request that may have been applied before; None if it is new."""
         if digest not in self.replies and checked_index < self.evicted_index:
-            return RPCError.timeout("too old to know whether it was applied before").to_json()
+            return RPCError.timeout(
+                "this write was delayed, or sent to a node that is far behind, so it is unknown "
+                "whether it was applied before; retry, at another node if possible, but that may "
+                "apply it twice"
+            ).to_json()
         return self.cached_reply(digest)
 
     def remember(self, digest: str, index: int, reply: str) -> None:
