@@ -39,7 +39,6 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
     page = (ROOT / "tests" / "LIMITS.md").read_text("utf-8")
     writes = raft.SESSION_WINDOW // (raft.REPLY_OVERHEAD + len(encode(WRITE_OK)))
     commits = math.ceil(math.log(raft.MIN_TIMEOUT / raft.MAX_TIMEOUT, raft.DECAY))
-    assert raft.MAX_VALUE_SIZE == raft.MAX_REQUEST_SIZE
     for phrase in (
         f"less than {raft.MAX_TIMEOUT:g} s",
         f"from {raft.MIN_TIMEOUT:g} s to at most {raft.MAX_TIMEOUT:g} s",
@@ -47,6 +46,7 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
         f"{raft.MAX_BACKLOG:,} are waiting",
         f"{raft.SESSION_WINDOW // (raft.MAX_REPLY_SIZE + raft.REPLY_OVERHEAD)} large transactions",
         f"{raft.MAX_REQUEST_SIZE / 1e3:g} kB of JSON",
+        f"list to {raft.MAX_VALUE_SIZE / 1e3:g} kB",
         f"{raft.MAX_NESTING} levels",
         f"{raft.MAX_TXN_LENGTH:,} operations and {raft.MAX_REPLY_SIZE / 1e3:g} kB",
         f"last {raft.SESSION_WINDOW / 1e6:g} MB of replies, which is about {writes // 1000},000",
@@ -104,6 +104,14 @@ def test_a_read_has_the_same_limit_on_its_json_as_a_write(part: str, text: str) 
         cluster.request("n0", {"type": "read", "key": key}, client)
         assert [reply["body"]["type"] for reply in cluster.inbox] == expected
         cluster.inbox.clear()
+
+
+def test_the_size_limit_counts_the_whole_request() -> None:
+    cluster, half = started(), "x" * (raft.MAX_REQUEST_SIZE // 2)
+    assert cluster.ask("n1", write("x" * (raft.MAX_REQUEST_SIZE - 10)))["code"] == 12
+    assert cluster.ask("n1", write(half)) == WRITE_OK
+    assert cluster.ask("n1", {"type": "cas", "key": 1, "from": half, "to": half})["code"] == 12
+    assert cluster.ask("n1", {"type": "cas", "key": 1, "from": half, "to": 0}) == {"type": "cas_ok"}
 
 
 def test_unknown_fields_do_not_count_toward_the_size_of_a_request() -> None:
@@ -294,6 +302,31 @@ def test_values_compare_as_json_as_keys_and_in_snapshots(monkeypatch: pytest.Mon
     for server in cluster.servers.values():
         values = [server.state_machine.map[key] for key in (1, True, 0, False)]
         assert values == ["1.0", "true", "zero", "false"]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "are_equal"),
+    [
+        ("1767058091.123456701", "1767058091.123456702", True),
+        (f"{2**63}e0", f"{2**63 + 1}e0", True),
+        (f"{2**63}", f"{2**63 + 1}", False),
+    ],
+    ids=["fraction", "exponent", "integer"],
+)
+def test_numbers_other_than_integers_are_rounded(first: str, second: str, are_equal: bool) -> None:
+    cluster = started()
+    for msg_id, number in enumerate([first, second], start=1000):
+        fields = f'"type": "write", "key": {number}, "value": {number}, "msg_id": {msg_id}'
+        cluster.nodes["n1"].read(f'{{"src": "c1", "body": {{{fields}}}}}'.encode())
+    cluster.advance(1)
+    numbers = [float(first)] if are_equal else [int(first), int(second)]
+    assert contents(cluster) == [{number: number for number in numbers}] * 3
+
+
+def test_a_cas_never_creates_a_key() -> None:
+    cluster = started()
+    assert cluster.ask("n1", {**CAS, "create_if_not_exists": True})["code"] == 20
+    assert cluster.ask("n1", READ)["code"] == 20
 
 
 # Safety does not depend on clocks

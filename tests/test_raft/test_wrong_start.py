@@ -36,6 +36,7 @@ class Operator:
         self.folders: dict[str, Path | None] = dict.fromkeys(self.cluster.ids, self.right)
         self.left_at = dict[str, float]()  # when each node last stopped using its right folder
         self.wrongly_started = set[str]()
+        self.had_wrong_file = set[str]()  # those of them that ran with a backup or a foreign file
         self.has_restored = False
         self.written_back = set[int]()  # the keys that survived only because they were read
 
@@ -48,6 +49,11 @@ class Operator:
         self.cluster.folder = folder
         self.cluster.start(*node_ids)
         self.cluster.advance(5)
+
+    def start_with_wrong_file(self, node_id: str) -> None:
+        """Starts a node with the mistyped folder, which holds a backup or a foreign file."""
+        self.had_wrong_file.add(node_id)
+        self.start(self.typo, node_id)
 
     def stop(self, *node_ids: str) -> None:
         for node_id in filter(self.is_running, node_ids):
@@ -66,8 +72,13 @@ class Operator:
             self.keys.append(key)
 
     def serves(self) -> bool:
-        leader = self.cluster.leader()
-        return bool(leader) and self.cluster.ask(leader, READ).get("code") not in (0, 11)
+        """Whether a read succeeds. A leader that has just lost its majority does not reply."""
+        if not (leader := self.cluster.leader()):
+            return False
+        msg_id = self.cluster.request(leader, READ)
+        self.cluster.advance(1)
+        reply = self.cluster.answer(msg_id)
+        return reply is not None and reply.get("code") not in (0, 11)
 
     def read(self, keys: Sequence[int]) -> set[int]:
         """Returns those of the keys whose values the cluster serves."""
@@ -92,8 +103,13 @@ class Operator:
 
 
 def after_a_backup_or_a_foreign_file(operator: Operator) -> None:
-    operator.stop(*operator.wrongly_started)
+    operator.stop(*operator.had_wrong_file)
     operator.copy_folders()
+    if not operator.serves():
+        for node_id in operator.cluster.ids:
+            if not operator.is_running(node_id) and node_id not in operator.had_wrong_file:
+                operator.start(operator.folders[node_id], node_id)
+        operator.cluster.advance(MINUTE)
     restore(operator)
 
 
@@ -196,7 +212,7 @@ def run_a_foreign_file_that_leads(operator: Operator) -> None:
     operator.cluster.advance(1)
     operator.stop("n2")
     operator.write(10)
-    operator.start(operator.typo, "n2")
+    operator.start_with_wrong_file("n2")
     operator.stop("n2")
     operator.cluster.advance(5)
 
@@ -208,8 +224,31 @@ def run_a_backup(operator: Operator) -> None:
     operator.stop("n2")
     operator.write(10)
     operator.stop("n0")
-    operator.start(operator.typo, "n1")
+    operator.start_with_wrong_file("n1")
     operator.start(operator.right, "n2")
+
+
+def run_a_backup_and_lose_the_majority(operator: Operator) -> None:
+    """Of five nodes, only n0 and n1 have the latest writes, in memory. They need n4 to serve."""
+    operator.write()
+    shutil.copytree(operator.right, operator.typo)
+    for node_id in "n0", "n1", "n2":
+        operator.start(None, node_id)
+    operator.start_with_wrong_file("n3")
+    operator.stop("n3", "n4")
+    operator.write(20)
+    operator.stop("n2")
+    operator.cluster.advance(5)
+    assert not operator.serves()
+
+
+def run_backups_on_a_majority(operator: Operator) -> None:
+    """The cluster cannot serve again before the restore, so nothing can be read."""
+    operator.write()
+    shutil.copytree(operator.right, operator.typo)
+    operator.write(10)
+    operator.start_with_wrong_file("n1")
+    operator.start_with_wrong_file("n2")
 
 
 def mistype_one_folder(operator: Operator) -> None:
@@ -317,11 +356,19 @@ Mistake = Callable[[Operator], None]
 
 
 @pytest.mark.parametrize("seed", range(4))
-@pytest.mark.parametrize("mistake", [run_a_foreign_file_that_leads, run_a_backup])
+@pytest.mark.parametrize(
+    ("mistake", "size"),
+    [
+        (run_a_foreign_file_that_leads, 3),
+        (run_a_backup, 3),
+        (run_a_backup_and_lose_the_majority, 5),
+        (run_backups_on_a_majority, 3),
+    ],
+)
 def test_the_steps_after_a_backup_or_a_foreign_file_lose_nothing(
-    mistake: Mistake, seed: int, tmp_path: Path
+    mistake: Mistake, size: int, seed: int, tmp_path: Path
 ) -> None:
-    operator = Operator(tmp_path, 3, seed)
+    operator = Operator(tmp_path, size, seed)
     mistake(operator)
     after_a_backup_or_a_foreign_file(operator)
     assert_nothing_is_lost(operator)
