@@ -295,6 +295,39 @@ def test_only_the_messages_of_the_cited_operations_are_marked(tmp_path: Path) ->
     assert marked == ["write", "write_ok", "read", "error"]
 
 
+TRUSTS_STALE_READS = """
+deltas = []
+def subtotal(key):
+    try:
+        return node.sync_rpc("seq-kv", {"type": "read", "key": key})["value"]
+    except RPCError:
+        return 0
+
+@node.on("read", blocking=True)
+def read(msg):
+    node.reply(msg, {"type": "read_ok", "value": sum(map(subtotal, node.node_ids))})
+
+@node.on("add", blocking=True)
+def add(msg):
+    deltas.append(msg["body"]["delta"])
+    node.sync_rpc("seq-kv", {"type": "write", "key": node.node_id, "value": sum(deltas)})
+    node.reply(msg, {"type": "add_ok"})
+"""
+
+
+@pytest.mark.parametrize("seed", [1, 3])
+def test_long_trace_keeps_the_stale_reply_behind_a_wrong_read(seed: int, tmp_path: Path) -> None:
+    """Earlier reads and other nodes get stale replies too, but those do not explain this one."""
+    args = f"-w g-counter --node-count 7 --rate 100 --time-limit 2 --latency 5 --seed {seed}"
+    run = simulate(tmp_path, TRUSTS_STALE_READS, args)
+    check_run(run)
+    (node,) = witness.nodes(run)
+    before, during, _ = "\n".join(format_failure(run)).split("▶")
+    stale = [line.split() for line in during.splitlines() if "(stale" in line]
+    assert stale and all(node in line for line in stale)
+    assert "(stale" not in before
+
+
 DROPS_ONE_REQUEST = """
 ids = iter(range(10**6))
 @node.on("generate")

@@ -40,6 +40,9 @@ MIN_SIMILAR_TO_FOLD = 10
 # containing one of the anomaly's keys or values. Both amounts are divided by how often the type,
 # key or value occurs.
 TYPE_WEIGHT = 0.3
+# The weight that a stale read gets if it is part of the anomaly. A reply on a line of its own has
+# half of that, which is still more than an ordinary message has.
+STALE_READ_WEIGHT = 2
 # When a trace has to be shortened, lines whose weight is below this fraction of the most relevant
 # ordinary message's weight are omitted, even if there is room for them.
 MIN_RELATIVE_WEIGHT = 0.1
@@ -82,6 +85,7 @@ class Selection:
         self.exchanges = self._fold(_exchanges(record))
         self._weigh()
         self._share_weight_with_requests()
+        self._weigh_stale_reads()  # last, or the messages around them would share their weight
 
     def messages(self, limit: int) -> list[Envelope]:
         """Returns the most relevant messages, in the order sent.
@@ -205,6 +209,22 @@ class Selection:
                 if operation.request.dest in (message.src, message.dest):
                     exchange.weight = max(exchange.weight, operation.weight / 2)
                     operation.weight = max(operation.weight, own_weight)
+
+    def _weigh_stale_reads(self) -> None:
+        """Adds weight to the stale replies that a node got during an operation of the anomaly.
+
+        Stale replies at other times are common and mostly harmless, and would fill the trace.
+        """
+        operations, nodes = witness.operations(self._record), witness.nodes(self._record)
+        reply_ids = {
+            reply.id
+            for operation, node in zip(operations, nodes, strict=True)
+            for reply in (self._record.journal[id] for id in self.stale_reads)
+            if reply.dest == node and operation.start <= reply.sent_at <= operation.end
+        }
+        for exchange in self.exchanges:
+            if exchange.includes_any(reply_ids):
+                exchange.weight += STALE_READ_WEIGHT
 
 
 def is_write(request: Envelope) -> bool:
