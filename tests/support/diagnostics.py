@@ -196,6 +196,9 @@ FINDINGS = [
     example(
         "challenge-goals", case="missed", challenge="3d", per_op=[48.0, 30], maximum=[750, 600]
     ),
+    example(
+        "challenge-goals", case="missed", challenge="3d", median=[450, 400], depends_on_machine=True
+    ),
     example("missed-rate", rate=100.0, reached=12.5, timeouts=3),
     example("zero-rate"),
     example("no-majority", duration=4 * SECOND, time_limit=5.0, kinds=["majorities-ring"]),

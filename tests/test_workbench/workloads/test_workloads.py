@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from support.chatter import MARKERS
 from support.findings import find
 from support.simulated import findings, problems, simulate
 from support.terminal import ENVIRONMENT, runnable
+from workbench.explain.outcomes import CHALLENGE_GOALS, challenge_goals
 from workbench.model.journal import MAX_BODY_CHARS
 from workbench.model.record import Record
 from workbench.model.verdict import get_in
@@ -95,6 +97,19 @@ def test_the_broadcast_node_meets_the_gossip_glomers_goals(tmp_path: Path) -> No
     latencies = get_in(results, "workload", "stable-latencies")  # in ms, by quantile
     assert latencies[0.5] < 400 and latencies[1] < 600
     assert get_in(results, "net", "servers", "msgs-per-op") < 20
+
+
+@pytest.mark.parametrize("goal", ["per_op", "median", "maximum"])
+def test_only_a_latency_goal_that_is_missed_in_real_time_depends_on_the_machine(
+    goal: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(CHALLENGE_GOALS["3d"], goal, 0)
+    challenge = "--node-count 25 --time-limit 1 --rate 100 --latency 100"
+    run = run_example(tmp_path, "broadcast", "broadcast.py", challenge)
+    find(findings(run), "challenge-goals", case="missed", depends_on_machine=False)
+    real = replace(run, known_options=replace(run.options, simulate=False))
+    missed = find(challenge_goals(real), "challenge-goals", case="missed")
+    assert missed.details["depends_on_machine"] == (goal != "per_op")
 
 
 def test_a_new_workload_needs_only_one_file(tmp_path: Path) -> None:

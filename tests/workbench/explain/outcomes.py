@@ -240,7 +240,13 @@ def challenge_goals(record: Record) -> Iterator[Finding]:
             for name, limit in limits.items()
             if measured[name] >= limit
         }
-        details = {"challenge": challenge, "case": "missed" if misses else "met", **misses}
+        is_latency_missed = "median" in misses or "maximum" in misses
+        details = {
+            "challenge": challenge,
+            "case": "missed" if misses else "met",
+            "depends_on_machine": is_latency_missed and not options.simulate,
+            **misses,
+        }
         yield Finding("challenge-goals", "note", details=details)
 
 

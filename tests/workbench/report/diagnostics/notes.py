@@ -275,6 +275,8 @@ TEMPLATES: dict[Code, Template] = {
                 quote="<{per_op[0]:,.1f} messages per operation (must be below {per_op[1]:,})\n>"
                 "<median latency {median[0]:,} ms (must be below {median[1]:,})\n>"
                 "<maximum latency {maximum[0]:,} ms (must be below {maximum[1]:,})>",
+                hint="<{depends_on_machine}A busy machine adds latency, so repeat the run on an "
+                "idle one.>",
             ),
         }
     ),
