@@ -213,17 +213,20 @@ class Selection:
     def _weigh_stale_reads(self) -> None:
         """Adds weight to the stale replies that a node got during an operation of the anomaly.
 
-        Stale replies at other times are common and mostly harmless, and would fill the trace.
+        If there are none, the node may have cached an earlier one, so the last of those counts.
+        Other stale replies are common and mostly harmless, and would fill the trace.
         """
         operations, nodes = witness.operations(self._record), witness.nodes(self._record)
-        reply_ids = {
-            reply.id
-            for operation, node in zip(operations, nodes, strict=True)
-            for reply in (self._record.journal[id] for id in self.stale_reads)
-            if reply.dest == node and operation.start <= reply.sent_at <= operation.end
-        }
-        for exchange in self.exchanges:
-            if exchange.includes_any(reply_ids):
+        for operation, node in zip(operations, nodes, strict=True):
+            stale = [
+                each
+                for each in self.exchanges
+                if each.request.src == node
+                and each.request.sent_at <= operation.end
+                and each.includes_any(self.stale_reads)
+            ]
+            during = [each for each in stale if each.request.sent_at >= operation.start]
+            for exchange in during or stale[-1:]:
                 exchange.weight += STALE_READ_WEIGHT
 
 
