@@ -1,4 +1,4 @@
-"""An error with code 0 or 11 names its cause in each state that produces it, and what to do."""
+"""A client's error 0 or 11 names its cause in each state that produces it, and what to do."""
 
 from __future__ import annotations
 

@@ -106,7 +106,7 @@ def after_a_backup_or_a_foreign_file(operator: Operator) -> None:
     operator.stop(*operator.had_wrong_file)
     operator.copy_folders()
     if not operator.serves():
-        for node_id in operator.cluster.ids:
+        for node_id in reversed(operator.cluster.ids):  # the page allows any order
             if not operator.is_running(node_id) and node_id not in operator.had_wrong_file:
                 operator.start(operator.folders[node_id], node_id)
         operator.cluster.advance(MINUTE)
@@ -195,12 +195,9 @@ def restore(operator: Operator) -> None:
 # Mistakes
 
 
-def run_a_foreign_file_that_leads(operator: Operator) -> None:
-    """The mistyped folder is that of another cluster, with a higher term and a longer log.
-
-    Afterwards, reads can look right although a follower lacks an acknowledged write.
-    """
-    other = RaftCluster(3, operator.typo)
+def create_foreign_files(folder: Path) -> None:
+    """Runs another cluster in a folder, up to a higher term and a longer log."""
+    other = RaftCluster(3, folder)
     for _ in range(3):
         other.start(*other.ids)
         other.advance(5)
@@ -209,6 +206,23 @@ def run_a_foreign_file_that_leads(operator: Operator) -> None:
     other.advance(1)
     other.kill(*other.ids)
 
+
+def run_a_foreign_file_that_is_cut_off(operator: Operator) -> None:
+    """Only n0 has the latest writes, in memory. Starting n2 again would displace them."""
+    create_foreign_files(operator.typo)
+    operator.write()
+    operator.start(None, "n0")
+    operator.start(None, "n2")
+    operator.stop("n1")
+    operator.write(20)
+    operator.cluster.cut("n2")
+    operator.start_with_wrong_file("n2")
+    operator.cluster.heal()
+
+
+def run_a_foreign_file_that_leads(operator: Operator) -> None:
+    """Afterwards, reads can look right although a follower lacks an acknowledged write."""
+    create_foreign_files(operator.typo)
     operator.cluster.advance(1)
     operator.stop("n2")
     operator.write(10)
@@ -359,6 +373,7 @@ Mistake = Callable[[Operator], None]
 @pytest.mark.parametrize(
     ("mistake", "size"),
     [
+        (run_a_foreign_file_that_is_cut_off, 3),
         (run_a_foreign_file_that_leads, 3),
         (run_a_backup, 3),
         (run_a_backup_and_lose_the_majority, 5),
