@@ -328,7 +328,10 @@ def test_long_trace_keeps_the_stale_reply_behind_a_wrong_read(seed: int, tmp_pat
     assert "(stale" not in before
 
 
-def test_long_trace_keeps_the_last_stale_reply_before_a_read_from_a_cache(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("start", "count"), [(0, 3), (60, 1)], ids=["during", "cached"])
+def test_long_trace_keeps_all_stale_replies_during_a_read_or_else_the_last_before_it(
+    start: int, count: int, tmp_path: Path
+) -> None:
     sent: list[Message] = []
     for ms in range(1, 4):
         sent += [
@@ -338,15 +341,15 @@ def test_long_trace_keeps_the_last_stale_reply_before_a_read_from_a_cache(tmp_pa
             ("seq-kv", "n1", ms, ms, {"type": "read_ok", "in_reply_to": ms, "value": ms - 1}, ""),
         ]
     sent += [
-        *(("c5", "n0", ms, ms, {"type": "add", "delta": 1}, "") for ms in range(10, 50)),
+        *(("n1", "n0", ms, ms, {"type": "gossip", "text": "x" * ms}, "") for ms in range(10, 50)),
         ("c5", "n0", 50, 50, {"type": "add", "delta": 7}, ""),
-        ("c1", "n1", 60, 60, {"type": "read", "msg_id": 1}, ""),
+        ("c1", "n1", start, start + 1, {"type": "read", "msg_id": 1}, ""),
         ("n1", "c1", 61, 61, {"type": "read_ok", "in_reply_to": 1, "value": 7}, ""),
     ]
-    events: list[EventRow] = [(1, "invoke", "read", None, 60), (1, "ok", "read", 7, 61)]
+    events: list[EventRow] = [(1, "invoke", "read", None, start), (1, "ok", "read", 7, 61)]
     lines = failure_trace(tmp_path, "-w g-counter", sent, events, Finding("stale-read", values=[7]))
-    (stale,) = (line for line in lines if "(stale" in line)
-    assert "value=2" in stale
+    stale = [line for line in lines if "(stale" in line]
+    assert len(stale) == count and "value=2" in stale[-1]
 
 
 DROPS_ONE_REQUEST = """
