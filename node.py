@@ -8,7 +8,8 @@ Read it beside the tutorial's node.rb, whose methods come first, in the same ord
 difference: Ruby starts a thread for each message, while this node works in *turns*. A turn takes
 the node's lock, handles the messages that have arrived (on the main thread) or the timers that are
 due (on the timer thread), calls the `on_drained` handlers, and only then writes what was sent. So a
-node can save its state before anybody hears about it.
+node can save its state before anybody hears about it. If a turn's output grows large, the remaining
+messages get a turn of their own.
 
 Also unlike node.rb, RPCs time out, messages that arrive before init wait for it, and bad input gets
 an error reply or a log line, but never stops the node. Nor does an exception in a handler, a
@@ -42,6 +43,7 @@ AnyHandler = TypeVar("AnyHandler", bound=Handler)
 
 RPC_TIMEOUT = 0.8  # seconds; leaves time to reply to a client, which waits at least 1 s
 MAX_EARLY_MESSAGES = 100_000  # buffered before init; the oldest are dropped
+MAX_TURN_OUTPUT = 1_000_000  # bytes; a turn that has sent more handles no further message
 TURN_GAP = 0.001  # seconds before a requested turn, in which the main thread can take the lock
 
 
@@ -105,7 +107,7 @@ class Node:
         self._is_turn_requested = False
         self._requested_turn = Timer(0, lambda: None)  # at most one is pending
         self._turn_thread: int | None = None  # the thread that is taking a turn
-        self._outbox: list[str] = []  # the lines that this turn has sent
+        self._outbox = bytearray()  # the lines that this turn has sent
         self._deferred: deque[Action] = deque()  # calls from other threads, for the next turn
         self._wakeup = threading.Event()  # wakes the timer thread
         self._stdout = 1  # the file descriptor for messages
@@ -153,7 +155,7 @@ class Node:
 
     def send(self, dest: str, body: Body) -> None:
         """Sends a message when the turn ends. Raises TypeError or ValueError if it is not JSON."""
-        self._in_turn(self._outbox.append, self._format(dest, body))
+        self._in_turn(self._outbox.extend, self._format(dest, body))
 
     def broadcast(self, body: Body, dests: Iterable[str] | None = None) -> None:
         """Sends a message to these nodes; by default to every other node."""
@@ -194,7 +196,7 @@ class Node:
         timer = Timer(self.now() + timeout, give_up)
         self._callbacks[dest, msg_id] = on_reply
         self._in_turn(self._schedule, timer)
-        self._in_turn(self._outbox.append, line)
+        self._in_turn(self._outbox.extend, line)
 
     def brpc(self, body: Body, callback: Handler, timeout: float = RPC_TIMEOUT) -> None:
         """Sends a request to every other node, and calls callback(reply) for each reply."""
@@ -278,10 +280,10 @@ class Node:
 
     # Messages
 
-    def _format(self, dest: str, body: Body) -> str:
+    def _format(self, dest: str, body: Body) -> bytes:
         if not self.node_id:
             raise RuntimeError("a node cannot send before init: it has no id yet")
-        return encode({"src": self.node_id, "dest": dest, "body": body}) + "\n"
+        return encode({"src": self.node_id, "dest": dest, "body": body}).encode() + b"\n"
 
     def _read(self) -> bytes:
         """Returns the next input, or b"" at the end of stdin."""
@@ -309,6 +311,8 @@ class Node:
             self._serve(self._dispatch, msg)
         elif type(in_reply_to) is int and (msg["src"], in_reply_to) in self._callbacks:
             self._call_logging_errors(self._callbacks.pop((msg["src"], in_reply_to)), msg)
+        if len(self._outbox) > MAX_TURN_OUTPUT:  # small requests can have very large replies
+            self._end_turn()
 
     def _dispatch(self, msg: Message) -> object:
         kind, msg_id = msg["body"].get("type"), msg["body"].get("msg_id", 0)
@@ -380,19 +384,26 @@ class Node:
                 while self._deferred:
                     self._deferred.popleft()()
                 action(*args)
-                for handler in self._drained_handlers:
-                    handler()
-                self._answer_inits()
-                self._write("".join(self._outbox).encode())
-                self._outbox.clear()
-                if self._is_turn_requested:
-                    self._is_turn_requested = False
-                    self._requested_turn.cancel()
-                    self._requested_turn = self.after(TURN_GAP, lambda: None)
+                self._end_turn()
             except BaseException as error:
                 self._exit(error)
             finally:
                 self._turn_thread = None
+
+    def _end_turn(self) -> None:
+        """Calls the drained handlers, and writes the output. The caller may go on to a new turn."""
+        try:
+            for handler in self._drained_handlers:
+                handler()
+            self._answer_inits()
+            self._write(bytes(self._outbox))
+            self._outbox.clear()
+            if self._is_turn_requested:
+                self._is_turn_requested = False
+                self._requested_turn.cancel()
+                self._requested_turn = self.after(TURN_GAP, lambda: None)
+        except BaseException as error:  # within `_init`, it would only become an error reply
+            self._exit(error)
 
     def _in_turn(self, action: Callable[..., object], *args: Any) -> None:
         """Calls action(*args) now if this thread is taking a turn, and otherwise in the next turn.

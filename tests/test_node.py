@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from node import TURN_GAP, Body, Message, Node, RPCError
+from node import MAX_TURN_OUTPUT, TURN_GAP, Body, Message, Node, RPCError
 from support import ROOT
 from tools.world import InProcessNode, World
 from workbench.run.virtual_node import Exited
@@ -275,6 +275,38 @@ def test_if_a_drained_handler_fails_the_node_exits_without_sending(error: Except
     node.on_drained(fail(error))
     with pytest.raises(Exited):
         world.request("n1", {"type": "x"})
+    assert not world.inbox
+
+
+def send_large_requests(world: World, node: InProcessNode, before_init: bool) -> None:
+    """Delivers eight requests at once. It takes three of their replies to fill a turn."""
+    text = "x" * (MAX_TURN_OUTPUT // 3)
+    node.on("large", lambda msg: node.reply(msg, {"type": "large_ok", "text": text}))
+    node.read(b"\n".join(line(type="large", msg_id=100 + number) for number in range(8)))
+    if before_init:
+        world.init()
+
+
+@pytest.mark.parametrize("before_init", [False, True])
+def test_a_turn_ends_once_its_output_is_large(before_init: bool) -> None:
+    world, node = make_world(init=not before_init)
+    seen: list[int] = []
+    node.on_drained(lambda: seen.append(len(world.inbox)) if node.node_id else None)
+    send_large_requests(world, node, before_init)
+    assert seen == [0, 3, 6]
+    assert [msg["body"]["in_reply_to"] for msg in world.inbox] == [*range(100, 108)]
+
+
+@pytest.mark.parametrize("before_init", [False, True])
+def test_a_turn_with_large_output_sends_nothing_if_a_drained_handler_fails(
+    before_init: bool,
+) -> None:
+    """The failure must not count as one of the init handler, after which the node would go on."""
+    world, node = make_world(init=not before_init)
+    results = [1, 0]  # only the first call after init fails
+    node.on_drained(lambda: node.node_id and 1 / results.pop())
+    with pytest.raises(Exited, match="ZeroDivisionError"):
+        send_large_requests(world, node, before_init)
     assert not world.inbox
 
 
