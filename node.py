@@ -238,7 +238,8 @@ class Node:
                     self._turn(self._receive, lines)
             with self.lock:  # or the timer thread could be about to request the next turn
                 self._turn(self._receive, unread)  # the last line may lack its newline
-                while self._requested_turn.action:  # a drained handler has work left
+                self._is_ready = lambda: True  # nothing that init_ok waits for can arrive any more
+                while self._requested_turn.action or self._unanswered_inits:
                     self._turn(self._requested_turn.cancel)
         if self._early:
             self.log("stdin closed before an init message arrived, so no request was handled")
@@ -269,7 +270,8 @@ class Node:
     def delay_init_ok(self, until: Callable[[], object], at_most: float) -> None:
         """Holds init_ok back until a turn ends with until() true, or for `at_most` seconds.
 
-        Call it in an `on_init` handler. The node handles messages and timers in the meantime.
+        Call it in an `on_init` handler. The node handles messages and timers in the meantime. The
+        end of stdin also ends the delay.
         """
         deadline = self.after(at_most, lambda: None).deadline
         self._is_ready = lambda: until() or self.now() >= deadline

@@ -722,6 +722,15 @@ node.on_drained(work)
         assert b'"in_reply_to":2' in child.close()[1]
 
 
+@pytest.mark.parametrize("end", [b"\n", b""])
+def test_a_delayed_init_ok_is_sent_when_stdin_ends(end: bytes) -> None:
+    child = NodeProcess("node = Node()\nnode.on_init(lambda: node.delay_init_ok(bool, 1000))")
+    child.send(line(**INIT, msg_id=1), end=end)
+    status, out, _ = child.close()
+    replies = [json.loads(text)["body"] for text in out.splitlines()]
+    assert (status, replies) == (0, [{"type": "init_ok", "in_reply_to": 1}])
+
+
 def test_with_stderr_closed_a_node_serves_and_discards_its_log() -> None:
     handler = "lambda msg: (node.log('a'), print('b'), os.write(2, b'c'), node.reply(msg, {}))"
     program = f"node = Node()\nnode.log('early')\nnode.on('x', {handler})"
