@@ -1311,7 +1311,28 @@ class ReplicatedServer(Server):
     # From a client to the leader
 
     def client_req(self, msg: Message) -> None:
-        self.forwarder.add(parse_request(msg))
+        raft, request = self.raft, parse_request(msg)
+        if request.op["msg_id"] is None:
+            raise RPCError.malformed_request("a request needs a msg_id")
+        if raft and isinstance(raft.role, Leader) and not self.node.other_node_ids:
+            self.serve_alone(raft, raft.role, request)
+        else:
+            self.forwarder.add(request)
+
+    def serve_alone(self, raft: Raft, leader: Leader, request: Request) -> None:
+        """Serves a request at once, so that a cluster of one node answers in order, like `Server`.
+
+        Such a node is its own majority. It has led since init, and has applied the writes in its
+        log (`Startup.load`). The reply still waits for the save at the end of the turn.
+        """
+        client, op, digest, _size = request
+        if digest is None:
+            self.serve_read(client, op)
+        else:
+            leader.propose(encode(Command(raft.last_applied, [(client, op, digest)])))
+            leader.advance_commit_index()
+            while raft.last_applied < raft.commit_index:  # a time slice may end before the write
+                raft.apply_committed_entries()
 
     def on_forward(self, msg: Message) -> None:
         """Takes a follower's requests. If this node no longer leads, the follower resends them."""
@@ -1432,8 +1453,6 @@ class Forwarder:
         self.forwarded: deque[Batch] = deque()  # in the last REQUEST_TIMEOUT
 
     def add(self, request: Request) -> None:
-        if request.op["msg_id"] is None:
-            raise RPCError.malformed_request("a request needs a msg_id")
         if len(self.waiting) >= MAX_BACKLOG:
             raise RPCError.temporarily_unavailable(
                 "too many requests are waiting at this node; retry later, or at another node"

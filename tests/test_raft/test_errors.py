@@ -61,7 +61,8 @@ def test_a_follower_that_restores_a_snapshot_is_not_ready(monkeypatch: pytest.Mo
 
 
 def test_a_leader_that_has_no_time_for_a_request_is_busy(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = RaftCluster(1)
+    cluster = RaftCluster()
+    cluster.advance(1)
     monkeypatch.setattr(raft.TimeSlice, "has_time_left", lambda self: False)
     assert_error(cluster.ask("n0", write(7)), 11, "busy")
     assert cluster.leader() == "n0"

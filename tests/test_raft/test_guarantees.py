@@ -122,7 +122,7 @@ def test_unknown_fields_do_not_count_toward_the_size_of_a_request() -> None:
 def test_no_request_can_take_the_cluster_down_by_making_a_turn_long(
     body: Body, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster, apply = started(1), Map.apply
+    cluster, apply = started(), Map.apply
 
     def slow_apply(state: Map, op: Body) -> tuple[Map, Body]:
         cluster.time += raft.TIME_SLICE / 4.5
@@ -131,6 +131,8 @@ def test_no_request_can_take_the_cluster_down_by_making_a_turn_long(
     monkeypatch.setattr(Map, "apply", slow_apply)
     bodies = [{**body, "msg_id": msg_id} for msg_id in range(20)]
     cluster.nodes["n0"].receive(*({"src": "c1", "dest": "n0", "body": body} for body in bodies))
+    while not cluster.inbox:  # up to the turn in which the leader has a majority
+        cluster.step()
     assert len(cluster.inbox) == 5
     cluster.advance(0.05)
     assert len(cluster.inbox) == 20
@@ -140,7 +142,7 @@ def test_no_request_can_take_the_cluster_down_by_being_retried_in_a_burst(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A cached reply can be much larger than its request, and take long to send."""
-    cluster, reply = started(1), raft.ReplicatedServer.reply
+    cluster, reply = started(), raft.ReplicatedServer.reply
     body = {**txn(["w", 1, 1]), "msg_id": 1000}
     cluster.ask("n0", body)
 
