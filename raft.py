@@ -742,6 +742,7 @@ class Leader:
         if it has no news and no heartbeat is due, or if the follower is busy with an earlier one.
         """
         for progress in self.progress.values():
+            progress.pacer.log_if_absent(progress.peer)
             match progress.pacer.claim_message(self, progress):
                 case Due.DATA if progress.transfer:
                     self.send_chunk(progress, progress.transfer)
@@ -1001,6 +1002,7 @@ class Pacer:
     def __init__(self, raft: Raft) -> None:
         self.raft, self.node = raft, raft.node
         self.heard_at = self.node.now()  # when the follower last replied
+        self.is_absent = False  # whether that was MAX_TIMEOUT ago or more; only for logging
         self.sent_at = -math.inf  # when the last message was sent
         self.sent_round = 0  # and in which round
         self.sent_timeout = MIN_TIMEOUT  # and with which election timeout
@@ -1049,6 +1051,17 @@ class Pacer:
 
     def is_responsive(self) -> bool:
         return self.node.now() < self.heard_at + self.raft.timer.timeout
+
+    def log_if_absent(self, peer: str) -> None:
+        """Logs a follower's long absence and its return, which clients may never notice."""
+        was_absent, self.is_absent = self.is_absent, self.node.now() >= self.heard_at + MAX_TIMEOUT
+        if self.is_absent and not was_absent:
+            self.raft.note(
+                f"{peer} has acknowledged nothing for {MAX_TIMEOUT:g} s; "
+                "check that it is running and reachable, and read its log"
+            )
+        elif was_absent and not self.is_absent:
+            self.raft.note(f"{peer} acknowledges again")
 
 
 class TimeSlice:

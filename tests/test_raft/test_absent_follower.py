@@ -1,0 +1,55 @@
+"""A leader logs a follower that acknowledges nothing, and logs it again when it returns."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from raft import MAX_TIMEOUT
+from tools.cluster import RaftCluster, SlowCluster, write
+
+ABSENT = (
+    "n0 term 1: n4 has acknowledged nothing for 10 s; "
+    "check that it is running and reachable, and read its log"
+)
+BACK = "n0 term 1: n4 acknowledges again"
+
+
+def logged_by_the_leader(cluster: RaftCluster, seconds: float) -> list[str]:
+    """Sends n0 a write, and returns the lines that it logs in that time."""
+    cluster.nodes["n0"].log_lines.clear()
+    cluster.request("n0", write(7))
+    cluster.advance(seconds)
+    return cluster.log_of("n0").splitlines()
+
+
+def test_each_outage_of_a_follower_is_logged_once(tmp_path: Path) -> None:
+    cluster = RaftCluster(5, tmp_path)
+    cluster.advance(1)
+    for _ in range(2):
+        cluster.kill("n4")
+        assert logged_by_the_leader(cluster, MAX_TIMEOUT - 1) == []
+        assert logged_by_the_leader(cluster, 2) == [ABSENT]
+        assert logged_by_the_leader(cluster, 2 * MAX_TIMEOUT) == []
+        cluster.start("n4")
+        assert logged_by_the_leader(cluster, 2 * MAX_TIMEOUT) == [BACK]
+
+
+def test_a_follower_that_runs_without_state_is_logged_until_it_rejoins() -> None:
+    """n4 probes the leader, and replies to it with errors. It cannot recover without n3."""
+    cluster = RaftCluster(5)
+    cluster.advance(1)
+    cluster.cut("n4", "n3")
+    cluster.wipe("n4")
+    assert logged_by_the_leader(cluster, 3 * MAX_TIMEOUT) == [ABSENT]
+    cluster.heal()
+    assert logged_by_the_leader(cluster, 2) == [BACK]
+
+
+@pytest.mark.parametrize("round_trip", [0, 0.9 * MAX_TIMEOUT])
+def test_a_follower_that_is_idle_or_far_away_is_not_logged(round_trip: float) -> None:
+    cluster = SlowCluster()
+    cluster.delay(round_trip / 2, "n2")
+    cluster.advance(1)
+    assert logged_by_the_leader(cluster, 3 * MAX_TIMEOUT) == []
