@@ -170,6 +170,74 @@ def test_timeouts_in_a_valid_run_are_traced_to_where_the_request_stopped(tmp_pat
     assert route == [(node, "echo"), ("n0", "echo"), (node, "echo_ok")]
 
 
+def counter_that_ignores(condition: str) -> str:
+    """Returns a counter node that gives no reply if the condition holds for `type` and `delta`."""
+    return f"""
+totals = {{}}
+def serve(msg):
+    type, delta = msg["body"]["type"], msg["body"].get("delta")
+    if {condition}:
+        return
+    if type == "add":
+        totals[node.node_id] = totals.get(node.node_id, 0) + delta
+        node.reply(msg, {{"type": "add_ok"}})
+    else:
+        node.reply(msg, {{"type": "read_ok", "value": sum(totals.values())}})
+node.on("add", serve)
+node.on("read", serve)
+node.on("total", lambda msg: totals.update({{msg["src"]: msg["body"]["total"]}}))
+node.every(1, lambda: node.broadcast({{"type": "total", "total": totals.get(node.node_id, 0)}}))
+"""
+
+
+def silences(found: list[Finding]) -> dict[str | None, list[str]]:
+    return {each.details["type"]: [*each.nodes] for each in found if each.code == "silent-nodes"}
+
+
+def test_nodes_that_never_answer_one_type_are_named_although_faults_explain_timeouts(
+    tmp_path: Path,
+) -> None:
+    program = counter_that_ignores("type == 'add' and node.node_id != 'n0'")
+    args = "-w g-counter --node-count 3 --rate 100 --time-limit 20 --nemesis partition"
+    run = simulate(tmp_path, program, args)
+    found = findings(run)
+    assert run.valid and silences(found) == {"add": ["n1", "n2"]}
+    assert find(found, "unanswered-request", type="add").nodes in (["n1"], ["n2"])
+
+
+@pytest.mark.parametrize(
+    ("deltas", "expected"), [([1, 1], {}), ([1, 1, 1], {"add": ["n1"]}), ([1, 1, 1, 0], {})]
+)
+def test_a_type_is_named_only_if_several_requests_timed_out_and_none_was_answered(
+    deltas: list[int], expected: dict[str, list[str]], tmp_path: Path
+) -> None:
+    """n0's earlier timeout is the example only if n1 is not named."""
+    adds = (f"[{10 * number} 1 :add {delta}]" for number, delta in enumerate(deltas, 1))
+    operations = f"[0 0 :add 0] [1 0 :add 2] {' '.join(adds)}"
+    args = f"-w g-counter --node-count 2 --time-limit 50 --operations '{operations}'"
+    found = findings(simulate(tmp_path, counter_that_ignores("delta"), args))
+    assert silences(found) == expected
+    find(found, "unanswered-request", nodes=["n1" if expected else "n0"])
+
+
+def test_each_silent_node_is_named_with_what_it_never_answered(tmp_path: Path) -> None:
+    ignored = "node.node_id == 'n1' or (node.node_id, type) in [('n2', 'add'), ('n3', 'read')]"
+    args = "-w g-counter --node-count 4 --rate 20 --time-limit 60"
+    found = findings(simulate(tmp_path, counter_that_ignores(ignored), args))
+    assert silences(found) == {None: ["n1"], "add": ["n2"], "read": ["n3"]}
+
+
+def test_paused_nodes_that_replied_late_are_not_called_silent(tmp_path: Path) -> None:
+    """The journal lacks those replies, and their finding names only the first node."""
+    faults = "--nemesis pause --nemesis-interval 20 --seed 3"  # pauses both nodes for 10 s
+    ops = " ".join(f"[1 {client} :add {client}] [8 {client} :read nil]" for client in range(6))
+    args = f"-w g-set --node-count 2 --concurrency 6 --time-limit 20 {faults} --operations '{ops}'"
+    run = simulate(tmp_path, ROOT / "tests" / "nodes" / "g_set.py", args)
+    found = findings(run)
+    assert len(run.unanswered) == find(found, "late-reply-after-pause").count == 6
+    assert not silences(found)
+
+
 def test_a_misaddressed_reply_is_reported_in_a_valid_run(tmp_path: Path) -> None:
     program = RELAY % "node.send(msg['src'], reply['body'] | {'in_reply_to': 999})"
     run = simulate(tmp_path, program, "-w echo --node-count 2 --time-limit 20")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
@@ -20,6 +20,7 @@ from workbench.model.record import Call, Record, RequestTimeout
 from workbench.store import node_log
 
 PIPE_LAG = 300 * MILLISECOND  # the maximum delay in noticing that a process has read its stdin
+MIN_TIMEOUTS_OF_A_TYPE = 3  # a fault can easily hit a node's only one or two requests of a type
 
 
 def about_messages(
@@ -54,10 +55,10 @@ def unanswered_requests(record: Record) -> list[Finding]:
 
 
 def silent_nodes(record: Record) -> Iterator[Finding]:
-    """Reports the nodes that had requests time out and never replied to any operation."""
-    nodes = sorted(_silent_nodes(record))
-    if nodes and not record.metadata.early_end:
-        yield Finding("silent-nodes", "note", nodes)
+    """Reports the nodes that never replied to any operation, or to one type of request."""
+    if not record.metadata.early_end:
+        for type, nodes in _silent_nodes(record).items():
+            yield Finding("silent-nodes", "note", sorted(nodes), details={"type": type})
 
 
 def traced_request(record: Record) -> Iterator[Finding]:
@@ -70,13 +71,14 @@ def traced_request(record: Record) -> Iterator[Finding]:
     are_few = len(timeouts) <= MAX_FAILURE_FRACTION * len(client_events(record.history)) / 2
     if not timeouts or (is_expected and are_few) or record.metadata.early_end:
         return
-    # Prefer a request with a rare payload, which is least likely to be confused with another
-    # request.
     counts = Counter(each.payload for each in record.messages if record.is_client(each.src))
-    timeout, call = min(
-        timeouts,
-        key=lambda pair: (pair[1].request.dest not in silent, counts[pair[1].request.payload]),
-    )
+
+    def rank(request: Envelope) -> tuple[bool, int]:
+        """Prefers a silent node, and then a rare payload, which is unlikely to be confused."""
+        nodes = [*silent.get(None, ()), *silent.get(request.type, ())]
+        return request.dest not in nodes, counts[request.payload]
+
+    timeout, call = min(timeouts, key=lambda pair: rank(pair[1].request))
     request = call.request
     route = _route(record, request, timeout.time)
     cause = None if unanswered_requests(record) else _cause(record, timeout, request)
@@ -95,14 +97,27 @@ def traced_request(record: Record) -> Iterator[Finding]:
     yield replace(finding, severity="note").with_details(client=request.src, type=request.type)
 
 
-def _silent_nodes(record: Record) -> set[str]:
+def _silent_nodes(record: Record) -> dict[str | None, set[str]]:
+    """Returns the nodes at which requests timed out, by the type that they never replied to.
+
+    A node that never replied to any operation is listed only under None.
+    """
     clients = set(record.metadata.clients)  # excludes the clients that only set up the nodes
     calls = (call for call in record.calls.values() if call.request.src in clients)
-    responsive = {call.request.dest for call in calls if call.reply}
-    late = (each for each in record.metadata.live_findings if each.code == "late-reply-after-pause")
-    responsive.update(*(each.nodes for each in late))  # such a reply is not in the journal
-    timed_out = {call.request.dest for _, call in record.unanswered}
-    return timed_out - responsive if record.gap[0] == math.inf else set()
+    answered = {(call.request.dest, call.request.type) for call in calls if call.reply}
+    responsive = {node for node, _ in answered}
+    # The journal lacks a paused node's late replies, and their finding names only the first node.
+    has_late = any(each.code == "late-reply-after-pause" for each in record.metadata.live_findings)
+    faults = node_faults(record.history)
+    exempt = {node for _, node, change in faults if has_late and change == "paused"}
+    requests = (call.request for _, call in record.unanswered if call.request.dest not in exempt)
+    silent = defaultdict[str | None, set[str]](set)
+    for (node, type), count in Counter((each.dest, each.type) for each in requests).items():
+        if node not in responsive:
+            silent[None].add(node)
+        elif (node, type) not in answered and count >= MIN_TIMEOUTS_OF_A_TYPE:
+            silent[type].add(node)
+    return silent if record.gap[0] == math.inf else {}
 
 
 def _route(record: Record, request: Envelope, end: int) -> list[Envelope]:

@@ -174,7 +174,7 @@ TEMPLATES: dict[Code, Template] = {
         "A string never equals a number.",
     ),
     # Requests without a reply
-    "silent-nodes": Template("{nodes:and} never replied to an operation"),
+    "silent-nodes": Template('{nodes:and} never replied to an operation< of type "{type}">'),
     "unanswered-request": Template(
         "Example of a timeout",
         "these messages contain {client}'s {type} or reply to it",
