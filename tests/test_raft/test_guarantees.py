@@ -41,6 +41,7 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
     commits = math.ceil(math.log(raft.MIN_TIMEOUT / raft.MAX_TIMEOUT, raft.DECAY))
     for phrase in (
         f"less than {raft.MAX_TIMEOUT:g} s",
+        f"for {raft.MAX_TIMEOUT:g} s",
         f"from {raft.MIN_TIMEOUT:g} s to at most {raft.MAX_TIMEOUT:g} s",
         f"after {commits} commits",
         f"{raft.MAX_BACKLOG:,} are waiting",
@@ -53,7 +54,8 @@ def test_each_number_on_the_page_of_limits_is_that_of_its_constant() -> None:
         f"over {(raft.MAX_INTEGER_KEY - 1).bit_length()} bits",
         f"add {raft.SNAPSHOT_THRESHOLD / 1e6:g} MB",
         f"{raft.MESSAGE_SIZE / 1e3:g} kB per round trip",
-        *("13 times", "PID 1", "1 Mbit/s"),  # these are not the store's constants
+        # These are not the store's constants.
+        *("13 times", "PID 1", "1 Mbit/s", "3.14.4", "3.14.7"),
     ):
         assert f" {phrase}" in page
         page = page.replace(phrase, "")
@@ -219,6 +221,16 @@ def test_retries_and_pipelining_are_safe_with_300_writes_in_flight() -> None:
     cluster.advance(1)
     assert [*map(cluster.answer, msg_ids)] == [WRITE_OK] * 300
     assert contents(cluster) == [{key: key for key in range(300)}] * 3
+
+
+def test_a_new_leader_may_answer_a_read_again_with_a_newer_value() -> None:
+    cluster = started()
+    cluster.ask("n0", write("old"))
+    msg_id = cluster.request("n1", READ)
+    assert cluster.until(lambda: cluster.answer(msg_id))["value"] == "old"
+    cluster.ask("n0", write("new"))
+    cluster.kill("n0")
+    assert cluster.until(lambda: cluster.answer(msg_id))["value"] == "new"
 
 
 @pytest.mark.parametrize("is_retry", [False, True], ids=["forwarded twice", "retried"])

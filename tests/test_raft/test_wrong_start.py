@@ -175,9 +175,12 @@ def restore(operator: Operator) -> None:
     """Tries all files in turn, since their terms cannot be compared across a wrong start."""
     cluster = operator.cluster
 
-    def restore_and_read(file: Path) -> set[int]:
+    def restore_and_read(file: Path | None) -> set[int]:
+        """Without a file, this starts an empty store."""
         operator.stop(*cluster.ids)
-        restore_cluster(file, folder := operator.new_folder())
+        folder = operator.new_folder()
+        if file:
+            restore_cluster(file, folder)
         operator.start(folder, *cluster.ids)
         cluster.until(cluster.leader, MINUTE)
         return operator.read([*operator.keys, *FOREIGN_KEYS])
@@ -185,7 +188,7 @@ def restore(operator: Operator) -> None:
     saved = operator.read(operator.keys)
     contents = {file: restore_and_read(file) for file in sorted(operator.root.glob("*/*.raft"))}
     clean = [file for file, keys in contents.items() if keys.isdisjoint(FOREIGN_KEYS)]
-    final = restore_and_read(max(clean, key=lambda file: len(contents[file])))
+    final = restore_and_read(max(clean, key=lambda file: len(contents[file]), default=None))
     operator.written_back = saved.union(*contents.values()).difference(final, FOREIGN_KEYS)
     for key in operator.written_back:
         assert cluster.ask(cluster.leader(), write(VALUE, key)) == WRITE_OK
@@ -229,6 +232,18 @@ def run_a_foreign_file_that_leads(operator: Operator) -> None:
     operator.start_with_wrong_file("n2")
     operator.stop("n2")
     operator.cluster.advance(5)
+
+
+def run_a_foreign_file_that_reaches_every_node(operator: Operator) -> None:
+    """No file is without foreign values. Only the writes after the mistake are left."""
+    create_foreign_files(operator.typo)
+    operator.stop(*operator.cluster.ids)
+    (operator.right / "n2.raft").unlink()
+    operator.start_with_wrong_file("n2")
+    operator.start(operator.right, "n0")
+    operator.start(operator.right, "n1")
+    operator.write(10)
+    assert operator.read(FOREIGN_KEYS)
 
 
 def run_a_backup(operator: Operator) -> None:
@@ -375,6 +390,7 @@ Mistake = Callable[[Operator], None]
     [
         (run_a_foreign_file_that_is_cut_off, 3),
         (run_a_foreign_file_that_leads, 3),
+        (run_a_foreign_file_that_reaches_every_node, 3),
         (run_a_backup, 3),
         (run_a_backup_and_lose_the_majority, 5),
         (run_backups_on_a_majority, 3),
