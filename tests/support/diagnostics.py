@@ -206,7 +206,7 @@ FINDINGS = [
     example("no-link-cut", case="empty", kinds=["majorities-ring"], node_count=2),
     example("no-link-cut", case="not-started"),
     example("silent-nodes"),
-    example("silent-nodes", type="add"),
+    example("silent-nodes", case="one-type", type="add"),
     example("unanswered-request", 0, 1, 2, case="delivered", client="c1", type="echo"),
     example("unanswered-request", 0, case="undelivered", client="c1", type="echo"),
     example("unanswered-request", 0, 5, case="late", client="c1", type="echo"),

@@ -191,7 +191,8 @@ node.every(1, lambda: node.broadcast({{"type": "total", "total": totals.get(node
 
 
 def silences(found: list[Finding]) -> dict[str | None, list[str]]:
-    return {each.details["type"]: [*each.nodes] for each in found if each.code == "silent-nodes"}
+    notes = (each for each in found if each.code == "silent-nodes")
+    return {each.details.get("type"): [*each.nodes] for each in notes}
 
 
 def test_nodes_that_never_answer_one_type_are_named_although_faults_explain_timeouts(
@@ -227,15 +228,29 @@ def test_each_silent_node_is_named_with_what_it_never_answered(tmp_path: Path) -
     assert silences(found) == {None: ["n1"], "add": ["n2"], "read": ["n3"]}
 
 
-def test_paused_nodes_that_replied_late_are_not_called_silent(tmp_path: Path) -> None:
-    """The journal lacks those replies, and their finding names only the first node."""
-    faults = "--nemesis pause --nemesis-interval 20 --seed 3"  # pauses both nodes for 10 s
+@pytest.mark.parametrize(("ignored", "type"), [("True", None), ("type == 'add'", "add")])
+def test_a_silent_node_is_named_although_it_was_paused_and_another_replied_late(
+    ignored: str, type: str | None, tmp_path: Path
+) -> None:
+    """The example is a timeout that no pause explains."""
+    program = counter_that_ignores(f"node.node_id == 'n1' and {ignored}")
+    args = "-w g-counter --node-count 2 --concurrency 6 --time-limit 60 --nemesis pause --seed 3"
+    found = findings(simulate(tmp_path, program, args))
+    find(found, "late-reply-after-pause", nodes=["n0"])
+    assert silences(found) == {type: ["n1"]}
+    find(found, "unanswered-request", nodes=["n1"], case="delivered")
+
+
+@pytest.mark.parametrize("fault", ["pause", "kill"])
+def test_timeouts_at_a_node_that_was_not_running_do_not_count_against_a_type(
+    fault: str, tmp_path: Path
+) -> None:
+    faults = f"--nemesis {fault} --nemesis-interval 20 --seed 3"
     ops = " ".join(f"[1 {client} :add {client}] [8 {client} :read nil]" for client in range(6))
     args = f"-w g-set --node-count 2 --concurrency 6 --time-limit 20 {faults} --operations '{ops}'"
     run = simulate(tmp_path, ROOT / "tests" / "nodes" / "g_set.py", args)
-    found = findings(run)
-    assert len(run.unanswered) == find(found, "late-reply-after-pause").count == 6
-    assert not silences(found)
+    assert sum(call.request.type == "add" for _, call in run.unanswered) >= 3
+    assert not silences(findings(run))
 
 
 def test_a_misaddressed_reply_is_reported_in_a_valid_run(tmp_path: Path) -> None:

@@ -58,7 +58,8 @@ def silent_nodes(record: Record) -> Iterator[Finding]:
     """Reports the nodes that never replied to any operation, or to one type of request."""
     if not record.metadata.early_end:
         for type, nodes in _silent_nodes(record).items():
-            yield Finding("silent-nodes", "note", sorted(nodes), details={"type": type})
+            details = {"case": "one-type", "type": type} if type else {}
+            yield Finding("silent-nodes", "note", sorted(nodes), details=details)
 
 
 def traced_request(record: Record) -> Iterator[Finding]:
@@ -73,12 +74,13 @@ def traced_request(record: Record) -> Iterator[Finding]:
         return
     counts = Counter(each.payload for each in record.messages if record.is_client(each.src))
 
-    def rank(request: Envelope) -> tuple[bool, int]:
-        """Prefers a silent node, and then a rare payload, which is unlikely to be confused."""
-        nodes = [*silent.get(None, ()), *silent.get(request.type, ())]
-        return request.dest not in nodes, counts[request.payload]
+    def rank(timeout: RequestTimeout, request: Envelope) -> tuple[bool, bool, int]:
+        """Prefers a silent node, while it ran, and then a payload that is hard to confuse."""
+        is_silent = request.dest in [*silent.get(None, ()), *silent.get(request.type, ())]
+        stop = is_silent and _first_stop(record, request.dest, request.sent_at, timeout.time)
+        return not is_silent, bool(stop), counts[request.payload]
 
-    timeout, call = min(timeouts, key=lambda pair: rank(pair[1].request))
+    timeout, call = min(timeouts, key=lambda pair: rank(pair[0], pair[1].request))
     request = call.request
     route = _route(record, request, timeout.time)
     cause = None if unanswered_requests(record) else _cause(record, timeout, request)
@@ -100,23 +102,27 @@ def traced_request(record: Record) -> Iterator[Finding]:
 def _silent_nodes(record: Record) -> dict[str | None, set[str]]:
     """Returns the nodes at which requests timed out, by the type that they never replied to.
 
-    A node that never replied to any operation is listed only under None.
+    A node that never replied to any operation is listed only under None. Any other needs several
+    timeouts of a type while it was neither down nor paused.
     """
     clients = set(record.metadata.clients)  # excludes the clients that only set up the nodes
     calls = (call for call in record.calls.values() if call.request.src in clients)
     answered = {(call.request.dest, call.request.type) for call in calls if call.reply}
     responsive = {node for node, _ in answered}
-    # The journal lacks a paused node's late replies, and their finding names only the first node.
-    has_late = any(each.code == "late-reply-after-pause" for each in record.metadata.live_findings)
-    faults = node_faults(record.history)
-    exempt = {node for _, node, change in faults if has_late and change == "paused"}
-    requests = (call.request for _, call in record.unanswered if call.request.dest not in exempt)
+    late = (each for each in record.metadata.live_findings if each.code == "late-reply-after-pause")
+    responsive.update(*(each.nodes for each in late))  # such a reply is not in the journal
+    ignored = Counter(
+        (call.request.dest, call.request.type)
+        for timeout, call in record.unanswered
+        if (call.request.dest, call.request.type) not in answered
+        and not _first_stop(record, call.request.dest, call.request.sent_at, timeout.time)
+    )
     silent = defaultdict[str | None, set[str]](set)
-    for (node, type), count in Counter((each.dest, each.type) for each in requests).items():
-        if node not in responsive:
-            silent[None].add(node)
-        elif (node, type) not in answered and count >= MIN_TIMEOUTS_OF_A_TYPE:
-            silent[type].add(node)
+    for request in (call.request for _, call in record.unanswered):
+        if request.dest not in responsive:
+            silent[None].add(request.dest)
+        elif ignored[request.dest, request.type] >= MIN_TIMEOUTS_OF_A_TYPE:
+            silent[request.type].add(request.dest)
     return silent if record.gap[0] == math.inf else {}
 
 

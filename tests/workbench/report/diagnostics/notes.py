@@ -174,7 +174,10 @@ TEMPLATES: dict[Code, Template] = {
         "A string never equals a number.",
     ),
     # Requests without a reply
-    "silent-nodes": Template('{nodes:and} never replied to an operation< of type "{type}">'),
+    "silent-nodes": Template(
+        "{nodes:and} never replied to an operation",
+        cases={"one-type": Template('Every "{type}" request to {nodes:and} timed out')},
+    ),
     "unanswered-request": Template(
         "Example of a timeout",
         "these messages contain {client}'s {type} or reply to it",
