@@ -314,7 +314,7 @@ class Node:
         elif type(in_reply_to) is int and (msg["src"], in_reply_to) in self._callbacks:
             self._call_logging_errors(self._callbacks.pop((msg["src"], in_reply_to)), msg)
         if len(self._outbox) > MAX_TURN_OUTPUT:  # small requests can have very large replies
-            self._end_turn()
+            self._turn(lambda: None)
 
     def _dispatch(self, msg: Message) -> object:
         kind, msg_id = msg["body"].get("type"), msg["body"].get("msg_id", 0)
@@ -379,33 +379,29 @@ class Node:
     # Turns
 
     def _turn(self, action: Callable[..., object], *args: Any) -> None:
-        """Takes a turn: deferred calls, action(*args), the drained handlers, and the output."""
+        """Takes a turn: deferred calls, action(*args), the drained handlers, and the output.
+
+        A call within a turn ends that turn early. What the caller does next is a new one.
+        """
         with self.lock:
-            self._turn_thread = threading.get_ident()
+            outer_thread, self._turn_thread = self._turn_thread, threading.get_ident()
             try:
                 while self._deferred:
                     self._deferred.popleft()()
                 action(*args)
-                self._end_turn()
+                for handler in self._drained_handlers:
+                    handler()
+                self._answer_inits()
+                self._write(bytes(self._outbox))
+                self._outbox.clear()
+                if self._is_turn_requested:
+                    self._is_turn_requested = False
+                    self._requested_turn.cancel()
+                    self._requested_turn = self.after(TURN_GAP, lambda: None)
             except BaseException as error:
                 self._exit(error)
             finally:
-                self._turn_thread = None
-
-    def _end_turn(self) -> None:
-        """Calls the drained handlers, and writes the output. The caller may go on to a new turn."""
-        try:
-            for handler in self._drained_handlers:
-                handler()
-            self._answer_inits()
-            self._write(bytes(self._outbox))
-            self._outbox.clear()
-            if self._is_turn_requested:
-                self._is_turn_requested = False
-                self._requested_turn.cancel()
-                self._requested_turn = self.after(TURN_GAP, lambda: None)
-        except BaseException as error:  # within `_init`, it would only become an error reply
-            self._exit(error)
+                self._turn_thread = outer_thread
 
     def _in_turn(self, action: Callable[..., object], *args: Any) -> None:
         """Calls action(*args) now if this thread is taking a turn, and otherwise in the next turn.
