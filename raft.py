@@ -1267,6 +1267,8 @@ class Snapshotter:
 #     client ── write ──▶ Forwarder ── forward ──▶ Leader.propose ── append_entries ──▶ followers
 #        ▲                                               │ committed
 #        └── write_ok ── Server.apply ◀── Sessions ◀── execute
+#
+# A node without peers needs no Forwarder, and takes the other steps at once (`serve_alone`).
 # ==================================================================================================
 
 MAX_BACKLOG = 1_000  # requests or commands that may wait at a node
@@ -1327,7 +1329,7 @@ class ReplicatedServer(Server):
         raft, request = self.raft, parse_request(msg)
         if request.op["msg_id"] is None:
             raise RPCError.malformed_request("a request needs a msg_id")
-        if raft and isinstance(raft.role, Leader) and not self.node.other_node_ids:
+        if not self.node.other_node_ids and raft and isinstance(raft.role, Leader):
             self.serve_alone(raft, raft.role, request)
         else:
             self.forwarder.add(request)
@@ -1341,6 +1343,8 @@ class ReplicatedServer(Server):
         client, op, digest, _size = request
         if digest is None:
             self.serve_read(client, op)
+        elif res := self.sessions.cached_reply(digest):
+            self.reply(client, op, res)
         else:
             leader.propose(encode(Command(raft.last_applied, [(client, op, digest)])))
             leader.advance_commit_index()

@@ -109,6 +109,13 @@ def test_a_single_node_applies_pipelined_retries_once(tmp_path: Path) -> None:
         cluster.start("n0")
 
 
+def test_a_single_node_answers_a_retry_without_writing_to_its_disk(tmp_path: Path) -> None:
+    cluster, body = RaftCluster(1, tmp_path), {**write(7), "msg_id": 1000}
+    cluster.ask("n0", body)
+    with patch("os.pwrite", side_effect=OSError("disk full")):
+        assert cluster.ask("n0", body) == WRITE_OK
+
+
 def test_a_single_node_refuses_a_write_without_a_msg_id() -> None:
     """Without one, a repeated write could not be told from a retry."""
     cluster = RaftCluster(1)
