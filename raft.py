@@ -1002,12 +1002,16 @@ class Pacer:
     def __init__(self, raft: Raft) -> None:
         self.raft, self.node = raft, raft.node
         self.heard_at = self.node.now()  # when the follower last replied
-        self.is_absent = False  # whether that was MAX_TIMEOUT ago or more; only for logging
         self.sent_at = -math.inf  # when the last message was sent
         self.sent_round = 0  # and in which round
         self.sent_timeout = MIN_TIMEOUT  # and with which election timeout
         self.data_index = 0  # where the log ended when the last data was sent
         self.in_flight: dict[int, int] = {}  # the size of the unacknowledged data, by its round
+
+        # Only for logging
+        self.silence = 0.0  # seconds since the last reply, without the leader's own stalls
+        self.counted_at = self.heard_at  # up to when `silence` is counted
+        self.is_absent = False  # whether it had reached MAX_TIMEOUT then
 
     def claim_message(self, leader: Leader, progress: Progress) -> Due:
         """Returns what is due, and records it as sent."""
@@ -1047,14 +1051,21 @@ class Pacer:
     def on_reply(self, round: int) -> None:
         """Frees the window up to a reply's round. Earlier messages count as delivered or lost."""
         self.in_flight = {sent: size for sent, size in self.in_flight.items() if sent > round}
-        self.heard_at = self.node.now()
+        self.heard_at = self.counted_at = self.node.now()
+        self.silence = 0.0
 
     def is_responsive(self) -> bool:
         return self.node.now() < self.heard_at + self.raft.timer.timeout
 
     def log_if_absent(self, peer: str) -> None:
-        """Logs a follower's long absence and its return, which clients may never notice."""
-        was_absent, self.is_absent = self.is_absent, self.node.now() >= self.heard_at + MAX_TIMEOUT
+        """Logs a follower's long absence and its return, which clients may never notice.
+
+        The leader calls this in each turn, so at least every TICK. After a much longer gap, the
+        leader itself has stalled, and the follower's reply may still be unread.
+        """
+        previous, self.counted_at = self.counted_at, self.node.now()
+        self.silence += min(self.counted_at - previous, MIN_TIMEOUT)
+        was_absent, self.is_absent = self.is_absent, self.silence >= MAX_TIMEOUT
         if self.is_absent and not was_absent:
             self.raft.note(
                 f"{peer} has acknowledged nothing for {MAX_TIMEOUT:g} s; "

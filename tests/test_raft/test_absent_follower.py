@@ -53,3 +53,27 @@ def test_a_follower_that_is_idle_or_far_away_is_not_logged(round_trip: float) ->
     cluster.delay(round_trip / 2, "n2")
     cluster.advance(1)
     assert logged_by_the_leader(cluster, 3 * MAX_TIMEOUT) == []
+
+
+@pytest.mark.parametrize("reply_count", [0, 1, 2])
+def test_a_leader_that_has_stalled_logs_no_follower(reply_count: int) -> None:
+    """It wakes up to a client's request, and to some of the replies that waited meanwhile."""
+    cluster = RaftCluster(4)
+    cluster.advance(1)
+    cluster.request("n0", write(7))
+    for _ in cluster.peers("n0"):
+        cluster.step()
+    leader, replies = cluster.nodes["n0"], [*cluster.mail][:reply_count]
+    leader.skew += MAX_TIMEOUT + 1
+    leader.receive({"src": "c1", "body": {**write(8), "msg_id": 1000}}, *replies)
+    cluster.advance(2)
+    assert "acknowledge" not in cluster.log_of("n0")
+
+
+def test_a_stall_of_the_leader_does_not_count_as_the_return_of_a_follower() -> None:
+    cluster = RaftCluster(5)
+    cluster.advance(1)
+    cluster.kill("n4")
+    assert logged_by_the_leader(cluster, MAX_TIMEOUT + 1) == [ABSENT]
+    cluster.nodes["n0"].skew += MAX_TIMEOUT + 1
+    assert BACK not in logged_by_the_leader(cluster, 2)
