@@ -1355,6 +1355,10 @@ class ReplicatedServer(Server):
         if digest is None:
             self.serve_read(client, op)
         elif res := self.sessions.cached_reply(digest):
+            self.node.log(  # a request that is typed by hand often reuses a msg_id by mistake
+                f"took the {op['type']} from {shorten(repr(client))} with msg_id {op['msg_id']} "
+                "for a retry, and only repeated its reply; a new request needs a new msg_id"
+            )
             self.reply(client, op, res)
         else:
             leader.propose(encode(Command(raft.last_applied, [(client, op, digest)])))

@@ -116,6 +116,21 @@ def test_a_single_node_answers_a_retry_without_writing_to_its_disk(tmp_path: Pat
         assert cluster.ask("n0", body) == WRITE_OK
 
 
+@pytest.mark.parametrize(("size", "line_count"), [(1, 1), (3, 0)])
+def test_only_a_single_node_logs_a_retry(size: int, line_count: int) -> None:
+    cluster = RaftCluster(size)
+    cluster.advance(1)
+    cluster.nodes["n0"].log_lines.clear()
+    for value in 1, 2, 1:
+        assert cluster.ask("n0", {**write(value), "msg_id": 1000}) == WRITE_OK
+    assert cluster.ask("n0", READ)["value"] == 2
+    line = (
+        "took the write from 'c1' with msg_id 1000 for a retry, and only repeated its reply; "
+        "a new request needs a new msg_id"
+    )
+    assert cluster.nodes["n0"].log_lines == [line] * line_count
+
+
 def test_a_single_node_refuses_a_write_without_a_msg_id() -> None:
     """Without one, a repeated write could not be told from a retry."""
     cluster = RaftCluster(1)
