@@ -229,6 +229,11 @@ class Node:
         os.dup2(2, 1)  # loggers and child processes write to stderr too
         sys.stdout = sys.stderr
         self.on_init(lambda: self._start_thread(self._run_timers))
+        if os.isatty(0):
+            self.log(
+                "waiting for an init message on stdin; for a single node, paste this: "
+                '{"src":"c1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}'
+            )
         unread = bytearray()
         with suppress(KeyboardInterrupt):
             while chunk := self._read():

@@ -754,6 +754,22 @@ def test_an_unreadable_stdin_counts_as_closed() -> None:
     assert child.close() == (0, b"", "cannot read stdin: Bad file descriptor\n")
 
 
+def test_on_a_terminal_a_node_logs_an_init_message_that_can_be_pasted() -> None:
+    keyboard, terminal = os.openpty()
+
+    def run(typed: bytes) -> tuple[int, bytes, str]:
+        child = NodeProcess("node = Node()", prepare=lambda: os.dup2(terminal, 0))
+        os.write(keyboard, typed + b"\x04")  # Ctrl-D
+        return child.close()
+
+    status, out, stderr = run(b"")
+    assert (status, out, stderr.count("\n")) == (0, b"", 1) and "waiting for an init" in stderr
+    _, out, _ = run(stderr[stderr.index("{") :].encode())
+    assert json.loads(out)["body"]["type"] == "init_ok"
+    os.close(keyboard)
+    os.close(terminal)
+
+
 def test_blocking_handlers_can_call_sync_rpc_concurrently() -> None:
     ask = "lambda msg: node.reply(msg, node.sync_rpc('n2', {'type': 'ask'}, msg['body']['for']))"
     with running(f"ask = {ask}\nnode.on('x', ask, blocking=True)\nnode.on('hang', ask)") as child:
