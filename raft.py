@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """A linearizable key-value store for Maelstrom, replicated with Raft.
 
-    ./maelstrom test -w lin-kv --bin raft.py --time-limit 10 --node-count 3 --concurrency 2n
+    ./maelstrom test -w lin-kv --bin raft.py --node-count 3 --concurrency 2n \
+        --time-limit 10 --rate 30
 
 Maelstrom runs this program as each node of a cluster, sends it reads and writes, injects faults,
 and checks that the cluster behaves like a single copy of the data. Its Raft tutorial begins with a

@@ -28,7 +28,7 @@ from support import ROOT
 from support.raft_variants import BUGS, TUTORIAL_BUGS, variant
 from support.terminal import ENVIRONMENT, maelstrom, runnable
 from tools.world import World
-from workbench.cli.flags import EXTENSION_FLAGS
+from workbench.cli.flags import EXTENSION_FLAGS, parse
 
 # The READMEs
 
@@ -106,6 +106,23 @@ def test_the_commands_in_the_learners_guide_work(folder: Path) -> None:
         commands = re.findall(COMMAND, part, re.MULTILINE)
         statuses += [run(folder, " ".join(command))[0] for command in commands]
     assert statuses == [0, 1, 0, 2, *[0] * 11]
+
+
+def test_each_printed_lin_kv_command_is_long_enough_to_pass(tmp_path: Path) -> None:
+    """A run is invalid if no cas happens to match, or if a fault lasts for all of it."""
+    paths = [*ROOT.glob("*.md"), *ROOT.glob("*.py"), ROOT / "Makefile", ROOT / "maelstrom"]
+    paths += [*(ROOT / "tests").rglob("*.md"), *(ROOT / "tests").rglob("*.py")]
+    texts = [path.read_text() for path in paths if not path.name.startswith("test_")]
+    texts.append(maelstrom(tmp_path, "test", "-w", "lin-kv", "--help")[1])
+    lines = re.findall(r"\./maelstrom test ([^`\n]*)", re.sub(r"\\+\n", "", "\n".join(texts)))
+    commands = [line for line in lines if "-w lin-kv" in line and "--bin" in line]
+    assert len(commands) >= 20
+    for command in commands:
+        options = parse(["--bin", sys.executable, *re.sub(r"--bin \S+", "", command).split()])
+        if options.rate:  # without clients, the guide expects an unknown verdict
+            assert options.rate * options.time_limit >= 100, command  # as in the chapter
+        if options.nemesis:
+            assert options.time_limit >= 4 * options.nemesis_interval, command
 
 
 def test_the_guides_fixes_are_lines_of_simple_raft() -> None:
