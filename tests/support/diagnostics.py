@@ -131,6 +131,9 @@ FINDINGS = [
         "never-ok", type="echo", outcomes=[TIMEOUTS], timeout=5.0, request=ECHO, expected=ECHO_OK
     ),
     example("never-ok", type="", is_running=True, outcomes=[], timeout=5.0),
+    example(
+        "never-ok", case="bad-luck", type="cas", outcomes=[[6, "error", "22", ""]], timeout=1.0
+    ),
     example("low-availability", ok_fraction=0.8999, target=0.9, outcomes=[TIMEOUTS], timeout=1.0),
     example("low-availability", ok_fraction=0.9, target=0.9, outcomes=[TIMEOUTS], timeout=1.0),
     example("many-failures", failures=7, total=41, outcomes=[TIMEOUTS], timeout=1.0),

@@ -26,6 +26,7 @@ from workbench.model.record import Metadata, Pipes, Record, RequestTimeout
 from workbench.model.verdict import reason, warning
 from workbench.report.diagnostics import render
 from workbench.report.summary import caveats
+from workbench.report.trace import format_failure
 from workbench.run.runner import Runner
 
 
@@ -149,6 +150,52 @@ def test_a_node_without_a_handler_is_shown_the_expected_reply(tmp_path: Path) ->
     assert json.loads(finding.details["expected"]).keys() == {"type", "echo", "in_reply_to"}
 
 
+def store_that_returns(**codes: int) -> str:
+    """Returns the chapter's server, except that these types of request always get an error."""
+    return f"""
+from raft import Server
+class Store(Server):
+    def apply(self, op):
+        code = {codes}.get(op["type"])
+        return RPCError(code, "no").to_json() if code else super().apply(op)
+Store(node)
+"""
+
+
+@pytest.mark.parametrize(
+    ("codes", "args", "unlucky", "traced"),
+    [
+        pytest.param({}, "--time-limit 4", ["cas"], None, id="no cas matched"),
+        pytest.param({}, "--time-limit 4 --availability 0.9", ["cas"], None, id="low availability"),
+        pytest.param({}, "--time-limit 0.4 --seed 4", ["read"], None, id="wrote too late"),
+        pytest.param({}, "--time-limit 0.4", [""], None, id="never wrote"),
+        pytest.param({"read": 11}, "--time-limit 4", ["cas"], "read", id="no reads"),
+        pytest.param({"read": 22}, "--time-limit 4", ["cas"], "read", id="unchecked"),
+        pytest.param({"write": 11}, "--time-limit 4", [], "read", id="no writes"),
+        pytest.param({"cas": 11}, "--time-limit 4", [], "cas", id="another error"),
+        pytest.param({"cas": 22}, "--time-limit 30", [], "cas", id="wrong error 22"),
+        pytest.param({"cas": 20}, "--time-limit 30 --lenient", [], "cas", id="wrong error 20"),
+    ],
+)
+def test_only_correct_rejections_are_called_bad_luck_and_get_no_trace(
+    codes: dict[str, int], args: str, unlucky: list[str], traced: str | None, tmp_path: Path
+) -> None:
+    run = simulate(tmp_path, store_that_returns(**codes), f"-w lin-kv {args}")
+    excuses = [each for each in findings(run) if matches(each, "never-ok", case="bad-luck")]
+    assert run.valid is False and [each.details["type"] for each in excuses] == unlucky
+    assert not any(each.events for each in excuses)  # the report would mark them as anomalies
+    assert re.findall(r"▶.* → n0  (\w+)", "\n".join(format_failure(run))) == [traced] * bool(traced)
+
+
+def test_error_20_is_not_called_bad_luck_in_another_workload(tmp_path: Path) -> None:
+    program = """
+node.on("read", lambda msg: node.reply(msg, RPCError(20, "no").to_json()))
+for type in "topology", "broadcast":
+    node.on(type, lambda msg: node.reply(msg, dict(type=msg["body"]["type"] + "_ok")))"""
+    run = simulate(tmp_path, program, "-w broadcast --time-limit 2")
+    find(findings(run), "never-ok", type="read", case=None)
+
+
 RELAY = """
 @node.on("echo")
 def echo(msg):
@@ -267,6 +314,14 @@ def test_a_partition_without_a_majority_explains_why_nothing_succeeded(
     faults = f"--nemesis partition --nemesis-interval 100 --partition-kinds {kind}"
     run = simulate(tmp_path, "", f"-w lin-kv --node-count 3 --time-limit 2 {faults}")
     assert ("no-majority" in codes(findings(run))) == is_reported
+
+
+def test_time_without_a_majority_counts_only_up_to_the_time_limit(tmp_path: Path) -> None:
+    """The partition lasts until the last request has timed out."""
+    faults = "--nemesis partition --nemesis-interval 100 --partition-kinds majorities-ring"
+    program = "node.on('read', lambda msg: None)"
+    run = simulate(tmp_path, program, f"-w lin-kv --node-count 3 --time-limit 2 {faults}")
+    assert 1.9 * SECOND < find(findings(run), "no-majority").details["duration"] <= 2 * SECOND
 
 
 def test_a_partition_is_not_blamed_if_operations_succeed_during_it(tmp_path: Path) -> None:

@@ -10,7 +10,13 @@ from typing import Any
 from workbench.clock import SECOND
 from workbench.model.edn import Keyword
 from workbench.model.finding import Finding
-from workbench.model.history import Op, client_events, error_code
+from workbench.model.history import (
+    MISMATCH_ERRORS,
+    NOT_FOUND_ERRORS,
+    Op,
+    client_events,
+    error_code,
+)
 from workbench.model.journal import show_json
 from workbench.model.protocol import (
     ERRORS,
@@ -27,6 +33,8 @@ TIMEOUT_ERRORS = (NET_TIMEOUT, f"{INDETERMINATE_PREFIX}Client read timeout")
 # Errors that a correct store returns in normal operation, such as key-does-not-exist.
 DATA_ERRORS = {Keyword(ERRORS[code][0]) for code in (20, 21, 22)}
 ERROR_CODES: dict[object, str] = {name: str(code) for code, (name, _) in ERRORS.items()}
+# The errors that lin-kv's checker compares with the rest of the history, by kind of operation.
+REJECTIONS = {"read": NOT_FOUND_ERRORS, "cas": NOT_FOUND_ERRORS | MISMATCH_ERRORS}
 MAX_REASONS = 4  # further reasons appear only in results.edn
 MIN_FAILURES_TO_ALERT = 3
 WARM_UP = 5 * SECOND  # a correct cluster may fail requests until it has elected a leader
@@ -107,7 +115,24 @@ def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Findin
         "expected": request and expected_reply(request.content, record.options.workload),
         **_failure_details(record, events),
     }
+    if events and {op.f for op in events} <= unlucky_kinds(record):
+        return Finding("never-ok", details=details | {"case": "bad-luck"})
     return Finding("never-ok", events=[op.index for op in events[:2]], details=details)
+
+
+def unlucky_kinds(record: Record) -> set[str]:
+    """Returns the kinds of operation that never succeeded in a lin-kv run, merely by chance.
+
+    Each such operation was rejected, and the checker found that a correct store could have done
+    the same. If all writes failed, the rejections follow from that, and not from chance.
+    """
+    ends = [op for op in client_events(record.history) if op.type != "invoke"]
+    kinds = {op.f for op in ends} - {op.f for op in ends if op.type == "ok"}
+    doubts = {each.code for each in record.metadata.checker_findings if each.is_safety}
+    is_checked = record.options.workload == "lin-kv" and record.validity("stats") is False
+    if not is_checked or doubts - {"no-ok-operations"} or "write" in kinds:
+        return set()
+    return kinds - {op.f for op in ends if error_code(op.error) not in REJECTIONS.get(op.f, ())}
 
 
 def _was_refused(call: Call) -> bool:
@@ -134,9 +159,15 @@ def no_majority(record: Record) -> Iterator[Finding]:
     # If an operation succeeded during such a partition, the nodes do not depend on a majority.
     successes = (op for op in record.operations.values() if op.type == "ok")
     has_served = any(op.start in span and op.end in span for op in successes for span in spans)
-    duration, kinds = sum(map(len, spans)), sorted({*spans.values()})
+    # The last partition stays in place after the time limit, until the clients have stopped.
+    limit = record.metadata.start + int(options.time_limit * SECOND)
+    duration = sum(len(range(span.start, min(span.stop, limit))) for span in spans)
     if duration > MIN_NO_MAJORITY_FRACTION * options.time_limit * SECOND and not has_served:
-        details = {"duration": duration, "time_limit": options.time_limit, "kinds": kinds}
+        details = {
+            "duration": duration,
+            "time_limit": options.time_limit,
+            "kinds": sorted({*spans.values()}),
+        }
         yield Finding("no-majority", "cause", details=details)
 
 

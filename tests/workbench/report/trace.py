@@ -20,6 +20,7 @@ from itertools import groupby
 from typing import Any, NamedTuple
 
 from workbench.clock import seconds
+from workbench.explain.outcomes import unlucky_kinds
 from workbench.model.finding import Finding
 from workbench.model.history import MAX_EXCERPT_CHARS, client_events, node_faults, shorten
 from workbench.model.journal import Envelope, Journal
@@ -85,9 +86,10 @@ def failed_operation_trace(record: Record) -> list[Line]:
     """Returns a trace of all messages that were sent during one failed operation, which is marked.
 
     Operations of a kind (:f) that never succeeded are preferred. Among the candidates, this picks
-    the first whose trace fits into MAX_LINES, or else the one with the fewest messages.
+    the first whose trace fits into MAX_LINES, or else the one with the fewest messages. A kind
+    that failed merely by chance gets no trace.
     """
-    exempt_kinds = workload_of(record.options).may_all_fail
+    exempt_kinds, unlucky = workload_of(record.options).may_all_fail, unlucky_kinds(record)
     events = [op for op in client_events(record.history) if op.f not in exempt_kinds]
     ok_kinds = {op.f for op in events if op.type == "ok"}
     failed = [op for op in events if op.type in ("fail", "info")]
@@ -96,7 +98,7 @@ def failed_operation_trace(record: Record) -> list[Line]:
     for completion in [op for op in failed if op.f not in ok_kinds] or failed:
         start = record.operations[completion.index].start
         first, last = bisect_left(times, start), bisect_right(times, completion.time)
-        if first < last:
+        if first < last and completion.f not in unlucky:
             candidates[completion.index] = record.messages[first:last]
     index = min(candidates, key=lambda index: max(len(candidates[index]), MAX_LINES), default=None)
     if index is None or not (call := record.last_call_of(record.events[index])):

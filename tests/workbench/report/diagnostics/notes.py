@@ -79,6 +79,15 @@ TEMPLATES: dict[Code, Template] = {
         "{listed}",
         "A valid run needs at least one success for each kind of operation."
         "<\nRequest: {request}\nExpected reply (with example values): {expected}>",
+        cases={
+            "bad-luck": Template(
+                "No <{type} >operation succeeded, by bad luck",
+                hint="A valid run needs at least one success for each kind of operation.\n"
+                'The clients choose their operations and the "from" of each cas at random, and '
+                "these rejections were consistent with the history. Use a higher --time-limit or "
+                "--rate.",
+            )
+        },
         extra=_outcomes,
     ),
     "counterexample": Template(
