@@ -103,6 +103,7 @@ USAGE_ERRORS = {
     "-n seq-kv": "invalid node name 'seq-kv'",
     # Flags cannot be abbreviated.
     "--time 3": "arguments: --time 3; did you mean --time-limit?\n",
+    "--unreplicated": "\nArguments for the node go after --.\n",
     "--bin nowhere": "--bin nowhere does not exist",
     "--bin /": "--bin / is a folder",
     f"--bin {ROOT}/README.md": "README.md is not executable",
@@ -137,6 +138,10 @@ def test_concurrency_is_a_total_or_per_node() -> None:
 
 def test_availability_is_total_or_a_fraction() -> None:
     assert [parse("--availability", text).availability for text in ("total", "0.9")] == [1, 0.9]
+
+
+def test_an_empty_availability_is_no_requirement() -> None:
+    assert parse("--availability", "").availability is None
 
 
 def test_the_recorded_command_includes_the_seed() -> None:

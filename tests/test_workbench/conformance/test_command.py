@@ -310,6 +310,11 @@ def test_a_crash_on_a_restart_fails_the_test(tmp_path: Path) -> None:
     assert status == 1 and "unreadable" in out
 
 
+def test_an_unknown_option_shows_where_the_nodes_arguments_go(tmp_path: Path) -> None:
+    status, _, stderr = maelstrom(tmp_path, "conformance", "--bin", "raft.py", "--fast")
+    assert status == 255 and stderr[0].endswith("[-- NODE_ARGS]")
+
+
 def test_an_unknown_test_is_a_usage_error(tmp_path: Path) -> None:
     args = ["conformance", "--bin", str(variant(tmp_path, CORRECT["unchanged"])), "--test", "vote"]
     status, _, stderr = maelstrom(tmp_path, *args)

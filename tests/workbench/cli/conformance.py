@@ -82,6 +82,7 @@ def _parse(argv: list[str]) -> tuple[Options, Adapter, list[Rule], str | None]:
     """Returns the options, the adapter, the tests to run, and the name given with --test."""
     parser = flags.Parser(
         prog="maelstrom conformance",
+        usage="maelstrom conformance --bin FILE [OPTIONS] [-- NODE_ARGS]",
         description=DESCRIPTION,
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,

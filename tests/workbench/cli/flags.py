@@ -105,8 +105,9 @@ def _nodes_file(path: str) -> tuple[str, ...]:
     return _node_names(",".join(Path(path).read_text("utf-8").split()))
 
 
-def _availability(text: str) -> float:
-    return 1.0 if text == "total" else probability(text)
+def _availability(text: str) -> float | None:
+    named = {"total": 1.0, "": None}  # as in Maelstrom, an empty value is no requirement
+    return named[text] if text in named else probability(text)
 
 
 def consistency_models(text: str) -> tuple[str, ...]:
@@ -541,7 +542,10 @@ def _reject_unknown_flags(leftovers: list[str]) -> None:
     if unknown := [arg for arg in leftovers if arg.startswith("-")]:
         matches = [name for arg in unknown for name in get_close_matches(arg, FLAG_BY_NAME, 1)]
         hint = f"; did you mean {', '.join(matches)}?" if matches else ""
-        usage_error(f"unrecognized arguments: {' '.join(leftovers)}{hint}")
+        usage_error(
+            f"unrecognized arguments: {' '.join(leftovers)}{hint}\n"
+            "Arguments for the node go after --."
+        )
 
 
 def _check_combinations(args: argparse.Namespace) -> None:
