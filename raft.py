@@ -89,6 +89,17 @@ class Map:
         raise RPCError.not_supported(f"no such operation: {op['type']}")
 
 
+# The fields that each operation requires. `parse_request` rejects a request that lacks one, and
+# drops any others. A new operation needs an entry here, a case in `Map.apply` and a handler in
+# `Server`; see "Adding an operation" in tests/README.md.
+FIELDS = {
+    "read": ["key"],
+    "write": ["key", "value"],
+    "cas": ["key", "from", "to"],
+    "txn": ["txn"],
+}
+
+
 class Server:
     """The server of the tutorial's first chapter. Each node has a Map of its own."""
 
@@ -102,7 +113,10 @@ class Server:
         self.node.on("txn", self.client_req)
 
     def client_req(self, msg: Message) -> None:
-        """Applies a client's request to the state machine, and sends the reply."""
+        """Applies a client's request to the state machine, and sends the reply.
+
+        Only --unreplicated runs this method. `ReplicatedServer` overrides it, but shares `apply`.
+        """
         self.node.reply(msg, self.apply(parse_request(msg).op))
 
     def apply(self, op: Body) -> Body:
@@ -2253,7 +2267,6 @@ def trie_insert(root: TrieNode, key: Any, value: Any, in_place: bool = False) ->
 
 # Validation of requests
 
-FIELDS = {"read": ["key"], "write": ["key", "value"], "cas": ["key", "from", "to"], "txn": ["txn"]}
 CONTAINERS = (list, dict)
 encode_sorted = json.JSONEncoder(separators=(",", ":"), sort_keys=True, check_circular=False).encode
 
@@ -2280,7 +2293,7 @@ def parse_request(msg: Message) -> Request:
     if op["type"] == "txn":
         check_txn(op["txn"])
     else:
-        check_key(op["key"])
+        check_key(op.get("key"))  # an operation need not have one
     if op["type"] == "read":  # the most common request; a single string is much quicker to encode
         digest, size = None, len(encode(f"{client}{op['key']}"))
     else:

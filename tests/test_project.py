@@ -7,6 +7,7 @@ import hashlib
 import inspect
 import os
 import re
+import runpy
 import shlex
 import shutil
 import signal
@@ -27,6 +28,7 @@ from raft import Map
 from support import ROOT
 from support.raft_variants import BUGS, TUTORIAL_BUGS, variant
 from support.terminal import ENVIRONMENT, maelstrom, runnable
+from tools.cluster import RaftCluster
 from tools.world import World
 from workbench.cli.flags import EXTENSION_FLAGS, parse
 
@@ -162,6 +164,39 @@ def test_the_guides_code_for_saving_works(tmp_path: Path) -> None:
     program = variant(tmp_path, {'\n\nif __name__ == "__main__":': f"\n{code}\nif True:"})
     args = f"conformance --bin {program} --chapter 5 --simulate --seed 1"
     assert maelstrom(tmp_path, *args.split())[0] == 0
+
+
+def test_the_recipe_for_a_new_operation_works(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Edits only part 1 of a copy of raft.py. It also adds `count`, which has no key."""
+    recipe = (ROOT / "tests" / "README.md").read_text().partition("## Adding an operation")[2]
+    case = textwrap.dedent(re.findall(r"```python\n([^`]*)```", recipe)[0]).strip()
+    fields, handler = re.findall(r"^[23]\. .* add `([^`]*)`", recipe, re.MULTILINE)
+    count = 'case "count":\n    return self, {"type": "count_ok", "count": len(self.map)}'
+    additions = {  # by the line that they precede
+        'case "txn":': f"{case}\n{count}\n",
+        '"txn": ["txn"]': f'{fields}\n"count": [],\n',
+        'self.node.on("txn"': f"{handler}\n{handler.replace('create', 'count')}\n",
+    }
+    part_1, *rest = (ROOT / "raft.py").read_text().partition("\n# Part 2")
+    for line, code in additions.items():
+        (indent,) = re.findall(f"^( *){re.escape(line)}", part_1, re.MULTILINE)
+        part_1 = part_1.replace(indent + line, textwrap.indent(code, indent) + indent + line)
+    program = tmp_path / "raft.py"
+    program.write_text("".join([part_1, *rest]))
+    copy = runpy.run_path(str(program))
+    for name in "ReplicatedServer", "Startup":
+        monkeypatch.setattr(f"tools.cluster.{name}", copy[name])
+
+    cluster, create = RaftCluster(3, tmp_path / "data"), {"type": "create", "key": 1}
+    assert cluster.ask("n1", create | {"value": 2}) == {"type": "create_ok"}
+    cluster.start(*cluster.ids)
+    cluster.advance(2)
+    assert cluster.values() == [2, 2, 2]
+    assert cluster.ask("n2", create | {"value": 3})["code"] == 21
+    assert cluster.ask("n2", create | {"key": [], "value": 3})["code"] == 12
+    assert cluster.ask("n0", {"type": "count"}) == {"type": "count_ok", "count": 1}
 
 
 def test_the_links_between_the_pages_work() -> None:
