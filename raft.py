@@ -1075,11 +1075,13 @@ class Pacer:
     def log_if_absent(self, peer: str) -> None:
         """Logs a follower's long absence and its return, which clients may never notice.
 
-        The leader calls this in each turn, so at least every TICK. After a much longer gap, the
-        leader itself has stalled, and the follower's reply may still be unread.
+        The leader calls this in each turn. A gap between two turns counts as one round trip at
+        most: if it is longer, the leader itself has stalled, and a reply may still be unread.
         """
         previous, self.counted_at = self.counted_at, self.node.now()
-        self.silence += min(self.counted_at - previous, MIN_TIMEOUT)
+        self.silence += min(
+            self.counted_at - previous, self.raft.timer.timeout / ROUND_TRIPS_PER_TIMEOUT
+        )
         was_absent, self.is_absent = self.is_absent, self.silence >= MAX_TIMEOUT
         if self.is_absent and not was_absent:
             self.raft.note(

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from pathlib import Path
 
 import pytest
 
-from raft import MAX_TIMEOUT
+from raft import MAX_TIMEOUT, MIN_TIMEOUT
 from tools.cluster import RaftCluster, SlowCluster, write
 
 ABSENT = (
@@ -55,11 +56,22 @@ def test_a_follower_that_is_idle_or_far_away_is_not_logged(round_trip: float) ->
     assert logged_by_the_leader(cluster, 3 * MAX_TIMEOUT) == []
 
 
+def test_a_slow_disk_is_no_stall_of_the_leader() -> None:
+    cluster = SlowCluster(save_time=1)
+    cluster.write_for(30, interval=0.1)
+    leader = cluster.leader()
+    cluster.delay(math.inf, cluster.peers(leader)[0])
+    cluster.write_for(1.5 * MAX_TIMEOUT, interval=0.1)
+    assert "has acknowledged nothing" in cluster.log_of(leader)
+
+
+@pytest.mark.parametrize("timeout", [MIN_TIMEOUT, MAX_TIMEOUT])
 @pytest.mark.parametrize("reply_count", [0, 1, 2])
-def test_a_leader_that_has_stalled_logs_no_follower(reply_count: int) -> None:
+def test_a_leader_that_has_stalled_logs_no_follower(reply_count: int, timeout: float) -> None:
     """It wakes up to a client's request, and to some of the replies that waited meanwhile."""
     cluster = RaftCluster(4)
     cluster.advance(1)
+    cluster.rafts["n0"].timer.timeout = timeout
     cluster.request("n0", write(7))
     for _ in cluster.peers("n0"):
         cluster.step()
