@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ from workbench.clock import SECOND
 from workbench.explain import explain, node_bugs, outcomes, timeouts
 from workbench.model import journal
 from workbench.model.edn import keyed
-from workbench.model.finding import Finding
+from workbench.model.finding import Code, Finding
 from workbench.model.history import Op
 from workbench.model.journal import Envelope, Journal
 from workbench.model.options import Options
@@ -25,7 +26,7 @@ from workbench.model.protocol import NET_TIMEOUT
 from workbench.model.record import Metadata, Pipes, Record, RequestTimeout
 from workbench.model.verdict import reason, warning
 from workbench.report.diagnostics import render
-from workbench.report.summary import caveats
+from workbench.report.summary import caveats, reason_for_verdict
 from workbench.report.trace import format_failure
 from workbench.run.runner import Runner
 
@@ -162,6 +163,9 @@ Store(node)
 """
 
 
+ONE_CAS = "--operations '[0 0 :cas [0 [1 2]]]'"
+
+
 @pytest.mark.parametrize(
     ("codes", "args", "unlucky", "traced"),
     [
@@ -171,7 +175,8 @@ Store(node)
         pytest.param({}, "--time-limit 0.4", [""], None, id="never wrote"),
         pytest.param({"read": 11}, "--time-limit 4", ["cas"], "read", id="no reads"),
         pytest.param({"read": 22}, "--time-limit 4", ["cas"], "read", id="unchecked"),
-        pytest.param({"write": 11}, "--time-limit 4", [], "read", id="no writes"),
+        pytest.param({"write": 11}, "--time-limit 4", [], "write", id="no writes"),
+        pytest.param({}, f"--time-limit 1 --availability 1 {ONE_CAS}", [], "cas", id="scripted"),
         pytest.param({"cas": 11}, "--time-limit 4", [], "cas", id="another error"),
         pytest.param({"cas": 22}, "--time-limit 30", [], "cas", id="wrong error 22"),
         pytest.param({"cas": 20}, "--time-limit 30 --lenient", [], "cas", id="wrong error 20"),
@@ -187,13 +192,26 @@ def test_only_correct_rejections_are_called_bad_luck_and_get_no_trace(
     assert re.findall(r"▶.* → n0  (\w+)", "\n".join(format_failure(run))) == [traced] * bool(traced)
 
 
-def test_error_20_is_not_called_bad_luck_in_another_workload(tmp_path: Path) -> None:
-    program = """
-node.on("read", lambda msg: node.reply(msg, RPCError(20, "no").to_json()))
-for type in "topology", "broadcast":
-    node.on(type, lambda msg: node.reply(msg, dict(type=msg["body"]["type"] + "_ok")))"""
-    run = simulate(tmp_path, program, "-w broadcast --time-limit 2")
-    find(findings(run), "never-ok", type="read", case=None)
+@pytest.mark.parametrize(
+    ("codes", "args", "code"),
+    [({"read": 11}, "", "never-ok"), ({}, "--availability 0.9", "low-availability")],
+)
+def test_bad_luck_does_not_hide_another_reason_for_the_verdict(
+    codes: dict[str, int], args: str, code: Code, tmp_path: Path
+) -> None:
+    run = simulate(tmp_path, store_that_returns(**codes), f"-w lin-kv --time-limit 4 {args}")
+    found = findings(run)
+    find(found, "never-ok", case="bad-luck")
+    assert matches(reason_for_verdict(run, found), code, case=None)
+
+
+def test_bad_luck_needs_operations_and_the_checker_of_lin_kv(tmp_path: Path) -> None:
+    idle = simulate(tmp_path, store_that_returns(), "-w lin-kv --time-limit 4 --rate 0")
+    find(findings(idle), "never-ok", case=None)
+    run = simulate(tmp_path, store_that_returns(), "-w lin-kv --time-limit 4")
+    find(findings(run), "never-ok", case="bad-luck")
+    run.known_options = replace(run.options, workload="g-set")
+    assert not outcomes.unlucky_kinds(run)
 
 
 RELAY = """
@@ -317,9 +335,10 @@ def test_a_partition_without_a_majority_explains_why_nothing_succeeded(
 
 
 def test_time_without_a_majority_counts_only_up_to_the_time_limit(tmp_path: Path) -> None:
-    """The partition lasts until the last request has timed out."""
+    """The test starts after a slow init. The partition lasts until all requests have timed out."""
     faults = "--nemesis partition --nemesis-interval 100 --partition-kinds majorities-ring"
-    program = "node.on('read', lambda msg: None)"
+    program = "node.on('read', lambda msg: None)\n"
+    program += "node.on_init(lambda: node.delay_init_ok(bool, 0.5))"
     run = simulate(tmp_path, program, f"-w lin-kv --node-count 3 --time-limit 2 {faults}")
     assert 1.9 * SECOND < find(findings(run), "no-majority").details["duration"] <= 2 * SECOND
 

@@ -53,7 +53,11 @@ def explain(record: Record) -> list[Finding]:
     if record.unreadable_files:
         return outcomes.from_results(record.results)
     findings = [finding for each in EXPLAINERS for finding in _run_safely(each, record)]
-    return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
+    # Bad luck must not hide another reason: --quiet prints only the first.
+    return sorted(
+        findings,
+        key=lambda each: (SEVERITIES.index(each.severity), each.details.get("case") == "bad-luck"),
+    )
 
 
 def _run_safely(explainer: Explainer, record: Record) -> Iterator[Finding]:

@@ -128,7 +128,7 @@ def unlucky_kinds(record: Record) -> set[str]:
     """
     ends = [op for op in client_events(record.history) if op.type != "invoke"]
     kinds = {op.f for op in ends} - {op.f for op in ends if op.type == "ok"}
-    doubts = {each.code for each in record.metadata.checker_findings if each.is_safety}
+    doubts = {each.code for each in record.metadata.checker_findings}
     is_checked = record.options.workload == "lin-kv" and record.validity("stats") is False
     if not is_checked or doubts - {"no-ok-operations"} or "write" in kinds:
         return set()

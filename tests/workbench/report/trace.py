@@ -22,7 +22,13 @@ from typing import Any, NamedTuple
 from workbench.clock import seconds
 from workbench.explain.outcomes import unlucky_kinds
 from workbench.model.finding import Finding
-from workbench.model.history import MAX_EXCERPT_CHARS, client_events, node_faults, shorten
+from workbench.model.history import (
+    MAX_EXCERPT_CHARS,
+    client_events,
+    is_served,
+    node_faults,
+    shorten,
+)
 from workbench.model.journal import Envelope, Journal
 from workbench.model.record import Record
 from workbench.report import witness
@@ -85,9 +91,9 @@ def format_failure(record: Record) -> list[str]:
 def failed_operation_trace(record: Record) -> list[Line]:
     """Returns a trace of all messages that were sent during one failed operation, which is marked.
 
-    Operations of a kind (:f) that never succeeded are preferred. Among the candidates, this picks
-    the first whose trace fits into MAX_LINES, or else the one with the fewest messages. A kind
-    that failed merely by chance gets no trace.
+    Operations of a kind (:f) that never succeeded are preferred, and then those that were not just
+    rejected. Among the candidates, this picks the first whose trace fits into MAX_LINES, or else
+    the one with the fewest messages. A kind that failed merely by chance gets no trace.
     """
     exempt_kinds, unlucky = workload_of(record.options).may_all_fail, unlucky_kinds(record)
     events = [op for op in client_events(record.history) if op.f not in exempt_kinds]
@@ -100,7 +106,11 @@ def failed_operation_trace(record: Record) -> list[Line]:
         first, last = bisect_left(times, start), bisect_right(times, completion.time)
         if first < last and completion.f not in unlucky:
             candidates[completion.index] = record.messages[first:last]
-    index = min(candidates, key=lambda index: max(len(candidates[index]), MAX_LINES), default=None)
+    index = min(
+        candidates,
+        key=lambda index: (is_served(record.events[index]), max(len(candidates[index]), MAX_LINES)),
+        default=None,
+    )
     if index is None or not (call := record.last_call_of(record.events[index])):
         return []
     # As the witness of the first reason, the operation is never folded or omitted.
