@@ -117,7 +117,8 @@ def test_each_printed_lin_kv_command_is_long_enough_to_pass(tmp_path: Path) -> N
     texts = [path.read_text() for path in paths if not path.name.startswith("test_")]
     texts.append(maelstrom(tmp_path, "test", "-w", "lin-kv", "--help")[1])
     lines = re.findall(r"\./maelstrom test ([^`\n]*)", re.sub(r"\\+\n", "", "\n".join(texts)))
-    commands = [line for line in lines if "-w lin-kv" in line and "--bin" in line]
+    other_workload = re.compile(r"(-w|--workload)[ =](?!lin-kv)")  # lin-kv is the default
+    commands = [line for line in lines if "--bin" in line and not other_workload.search(line)]
     assert len(commands) >= 20
     for command in commands:
         options = parse(["--bin", sys.executable, *re.sub(r"--bin \S+", "", command).split()])
