@@ -82,6 +82,19 @@ def test_a_leader_that_has_stalled_logs_no_follower(reply_count: int, timeout: f
     assert "acknowledge" not in cluster.log_of("n0")
 
 
+def test_an_absence_counts_from_the_last_reply_even_after_a_stall() -> None:
+    cluster = RaftCluster(3)
+    cluster.advance(1)
+    cluster.rafts["n0"].timer.timeout = MAX_TIMEOUT
+    cluster.request("n0", write(7))
+    cluster.nodes["n0"].skew += MAX_TIMEOUT / 2
+    for _ in cluster.peers("n0"):
+        cluster.step()
+    cluster.nodes["n0"].receive(cluster.mail.popleft(), cluster.mail.popleft())
+    cluster.kill("n2")
+    assert logged_by_the_leader(cluster, MAX_TIMEOUT - 1) == []
+
+
 def test_a_stall_of_the_leader_does_not_count_as_the_return_of_a_follower() -> None:
     cluster = RaftCluster(5)
     cluster.advance(1)

@@ -188,6 +188,7 @@ def test_only_correct_rejections_are_called_bad_luck_and_get_no_trace(
     run = simulate(tmp_path, store_that_returns(**codes), f"-w lin-kv {args}")
     excuses = [each for each in findings(run) if matches(each, "never-ok", case="bad-luck")]
     assert run.valid is False and [each.details["type"] for each in excuses] == unlucky
+    assert bool(outcomes.unlucky_kinds(run)) == bool(unlucky)
     assert not any(each.events for each in excuses)  # the report would mark them as anomalies
     assert re.findall(r"▶.* → n0  (\w+)", "\n".join(format_failure(run))) == [traced] * bool(traced)
 
