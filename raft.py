@@ -1424,13 +1424,25 @@ class ReplicatedServer(Server):
     # Raft's `StateMachine`
 
     def execute(self, index: int, command: str) -> None:
-        """Applies each request once. The leader that proposed them replies to the clients."""
+        """Applies each request once. The leader that proposed them replies to the clients.
+
+        Any exception must stop the node, because Raft already counts the entry as applied. But a
+        single node gets here from a handler, where an RPCError would only become a reply.
+        """
         role = self.raft and self.raft.role
         should_reply = isinstance(role, Leader) and index > role.no_op_index
         checked_index, requests = Command(*json.loads(command))
         for client, op, digest in requests:
             if not (res := self.sessions.reply_if_copy(digest, checked_index)):
-                res = self.apply(op)
+                try:
+                    res = self.apply(op)
+                except RPCError as error:
+                    raise RuntimeError(
+                        f"cannot apply the {op['type']} in entry {index}: it raised {error}. "
+                        "Restart the node with code that has this operation, and that returns "
+                        'errors instead of raising them; see "Adding an operation" in '
+                        "tests/README.md."
+                    ) from error
                 self.sessions.remember(digest, index, encode(res))
             if should_reply:
                 self.reply(client, op, res)
