@@ -18,7 +18,7 @@ from workbench.clock import SECOND
 from workbench.explain import explain, node_bugs, outcomes, timeouts
 from workbench.model import journal
 from workbench.model.edn import keyed
-from workbench.model.finding import Code, Finding
+from workbench.model.finding import Finding
 from workbench.model.history import Op
 from workbench.model.journal import Envelope, Journal
 from workbench.model.options import Options
@@ -173,8 +173,8 @@ ONE_CAS = "--operations '[0 0 :cas [0 [1 2]]]'"
         pytest.param({}, "--time-limit 4 --availability 0.9", ["cas"], None, id="low availability"),
         pytest.param({}, "--time-limit 0.4 --seed 4", ["read"], None, id="wrote too late"),
         pytest.param({}, "--time-limit 0.4", [""], None, id="never wrote"),
-        pytest.param({"read": 11}, "--time-limit 4", ["cas"], "read", id="no reads"),
-        pytest.param({"read": 22}, "--time-limit 4", ["cas"], "read", id="unchecked"),
+        pytest.param({"read": 11}, "--time-limit 4", [], "read", id="no reads"),
+        pytest.param({"read": 22}, "--time-limit 4", [], "read", id="unchecked"),
         pytest.param({"write": 11}, "--time-limit 4", [], "write", id="no writes"),
         pytest.param({}, f"--time-limit 1 --availability 1 {ONE_CAS}", [], "cas", id="scripted"),
         pytest.param({"cas": 11}, "--time-limit 4", [], "cas", id="another error"),
@@ -193,17 +193,37 @@ def test_only_correct_rejections_are_called_bad_luck_and_get_no_trace(
     assert re.findall(r"▶.* → n0  (\w+)", "\n".join(format_failure(run))) == [traced] * bool(traced)
 
 
-@pytest.mark.parametrize(
-    ("codes", "args", "code"),
-    [({"read": 11}, "", "never-ok"), ({}, "--availability 0.9", "low-availability")],
-)
-def test_bad_luck_does_not_hide_another_reason_for_the_verdict(
-    codes: dict[str, int], args: str, code: Code, tmp_path: Path
-) -> None:
-    run = simulate(tmp_path, store_that_returns(**codes), f"-w lin-kv --time-limit 4 {args}")
+@pytest.mark.parametrize("kind", ["read", "write", "cas"])
+@pytest.mark.parametrize("mistake", ["return", "raise RPCError(11, 'busy')"])
+def test_one_timeout_or_error_rules_out_bad_luck(kind: str, mistake: str, tmp_path: Path) -> None:
+    program = f"""
+from raft import Server
+kinds = []
+class Store(Server):
+    def client_req(self, msg):
+        kinds.append(msg["body"]["type"])
+        if kinds[-1] == {kind!r} and kinds.count({kind!r}) == 2:
+            {mistake}
+        super().client_req(msg)
+Store(node)
+"""
+    run = simulate(tmp_path, program, "-w lin-kv --time-limit 4 --seed 2")
+    find(findings(run), "never-ok", type="cas", case=None)
+
+
+@pytest.mark.parametrize("code", [11, 22])
+def test_a_rejected_cas_does_not_hide_that_all_reads_fail(code: int, tmp_path: Path) -> None:
+    run = simulate(tmp_path, store_that_returns(read=code), "-w lin-kv --time-limit 4")
+    found = findings(run)
+    find(found, "never-ok", type="cas", case=None)
+    assert matches(reason_for_verdict(run, found), "never-ok", type="read")
+
+
+def test_bad_luck_does_not_hide_another_reason_for_the_verdict(tmp_path: Path) -> None:
+    run = simulate(tmp_path, store_that_returns(), "-w lin-kv --time-limit 4 --availability 0.9")
     found = findings(run)
     find(found, "never-ok", case="bad-luck")
-    assert matches(reason_for_verdict(run, found), code, case=None)
+    assert matches(reason_for_verdict(run, found), "low-availability")
 
 
 def test_bad_luck_needs_operations_and_the_checker_of_lin_kv(tmp_path: Path) -> None:

@@ -94,7 +94,11 @@ def never_ok(record: Record) -> Iterator[Finding]:
     if not ok_kinds and len(kinds) != 1:
         yield _never_ok_finding(record, events, kind="")
         return
-    for kind in sorted(kinds - ok_kinds - workload_of(record.options).may_all_fail):
+    # A kind that was only rejected comes last, because --quiet prints only the first reason.
+    for kind in sorted(
+        kinds - ok_kinds - workload_of(record.options).may_all_fail,
+        key=lambda kind: (kind not in _failing_kinds(events), kind),
+    ):
         yield _never_ok_finding(record, [op for op in events if op.f == kind], kind)
     if ok_kinds and record.results and not record.validity("availability"):
         details = {"ok_fraction": record.ok_fraction, "target": record.options.availability}
@@ -121,18 +125,26 @@ def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Findin
 
 
 def unlucky_kinds(record: Record) -> set[str]:
-    """Returns the kinds of operation that never succeeded in a lin-kv run, merely by chance.
+    """Returns the kinds of operation that never succeeded in a lin-kv run, possibly by chance.
 
-    Each such operation was rejected, and the checker found that a correct store could have done
-    the same. If all writes failed, the rejections follow from that, and not from chance.
+    That requires every operation of the run to have succeeded or been rejected, and the checker to
+    have found that a correct store could have done the same.
     """
-    ends = [op for op in client_events(record.history) if op.type != "invoke"]
-    kinds = {op.f for op in ends} - {op.f for op in ends if op.type == "ok"}
+    events = client_events(record.history)
     doubts = {each.code for each in record.metadata.checker_findings}
     is_checked = record.options.workload == "lin-kv" and record.validity("stats") is False
-    if not is_checked or doubts - {"no-ok-operations"} or "write" in kinds:
+    if not is_checked or doubts - {"no-ok-operations"} or _failing_kinds(events):
         return set()
-    return kinds - {op.f for op in ends if error_code(op.error) not in REJECTIONS.get(op.f, ())}
+    return {op.f for op in events} - {op.f for op in events if op.type == "ok"}
+
+
+def _failing_kinds(events: Sequence[Op]) -> set[str]:
+    """Returns the kinds of operation that ever ended with neither a success nor a rejection."""
+    return {
+        op.f
+        for op in events
+        if op.type in ("fail", "info") and error_code(op.error) not in REJECTIONS.get(op.f, ())
+    }
 
 
 def _was_refused(call: Call) -> bool:

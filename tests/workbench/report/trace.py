@@ -93,7 +93,7 @@ def failed_operation_trace(record: Record) -> list[Line]:
 
     Operations of a kind (:f) that never succeeded are preferred, and then those that were not just
     rejected. Among the candidates, this picks the first whose trace fits into MAX_LINES, or else
-    the one with the fewest messages. A kind that failed merely by chance gets no trace.
+    the one with the fewest messages. A kind that possibly failed by chance gets no trace.
     """
     exempt_kinds, unlucky = workload_of(record.options).may_all_fail, unlucky_kinds(record)
     events = [op for op in client_events(record.history) if op.f not in exempt_kinds]

@@ -81,7 +81,7 @@ TEMPLATES: dict[Code, Template] = {
         "<\nRequest: {request}\nExpected reply (with example values): {expected}>",
         cases={
             "bad-luck": Template(
-                "No <{type} >operation succeeded, by bad luck",
+                "No <{type} >operation succeeded, possibly by bad luck",
                 hint="A valid run needs at least one success for each kind of operation.\n"
                 'The clients choose their operations and the "from" of each cas at random, and '
                 "these rejections were consistent with the history. Use a higher --time-limit or "
