@@ -359,3 +359,32 @@ def test_an_empty_data_dir_is_an_error(option: str | None, tmp_path: Path) -> No
 def test_the_data_dir_option_overrides_the_environment(tmp_path: Path) -> None:
     _, errors = start(tmp_path / "option", MAELSTROM_DATA_DIR=str(tmp_path / "variable"))
     assert f"state is stored in {tmp_path}/option/n1.raft" in errors
+
+
+@pytest.mark.parametrize(
+    ("options", "is_refused"),
+    [
+        ("--unreplicated --data-dir=data", True),
+        ("--unreplicated --data-dir=", True),
+        ("--unreplicated", False),  # the workbench sets the variable for any node
+        ("--in-memory --data-dir=data", False),
+    ],
+)
+def test_the_options_without_files_write_none(
+    options: str, is_refused: bool, tmp_path: Path
+) -> None:
+    bodies = {"type": "init", "node_id": "n1", "node_ids": ["n1"]}, write(7)
+    lines = [json.dumps({"src": "c1", "body": {**body, "msg_id": 1}}) for body in bodies]
+    done = subprocess.run(
+        [sys.executable, raft.__file__, *options.split()],
+        input="\n".join(lines),
+        cwd=tmp_path,
+        env=os.environ | {"MAELSTROM_DATA_DIR": str(tmp_path)},
+        capture_output=True,
+        text=True,
+    )
+    if is_refused:
+        assert done.returncode == 2 and not done.stdout and "writes no files" in done.stderr
+    else:
+        assert done.returncode == 0 and "write_ok" in done.stdout
+    assert not [*tmp_path.iterdir()]
