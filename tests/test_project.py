@@ -170,14 +170,18 @@ def test_the_guides_code_for_saving_works(tmp_path: Path) -> None:
 def test_the_recipe_for_a_new_operation_works(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Edits only part 1 of a copy of raft.py. It also adds `count`, which has no key."""
+    """Edits only part 1 of a copy of raft.py. It also adds a count, which has no key.
+
+    Both operations get a prefix, because raft.py may have the recipe's edits already.
+    """
     recipe = (ROOT / "tests" / "README.md").read_text().partition("## Adding an operation")[2]
+    recipe = recipe.replace('"create"', '"recipe_create"')
     case = textwrap.dedent(re.findall(r"```python\n([^`]*)```", recipe)[0]).strip()
     fields, handler = re.findall(r"^[23]\. .* add `([^`]*)`", recipe, re.MULTILINE)
-    count = 'case "count":\n    return self, {"type": "count_ok", "count": len(self.map)}'
+    count = 'case "recipe_count":\n    return self, {"type": "count_ok", "count": len(self.map)}'
     additions = {  # by the line that they precede
         'case "txn":': f"{case}\n{count}\n",
-        '"txn": ["txn"]': f'{fields}\n"count": [],\n',
+        '"txn": ["txn"]': f'{fields}\n"recipe_count": [],\n',
         'self.node.on("txn"': f"{handler}\n{handler.replace('create', 'count')}\n",
     }
     part_1, *rest = (ROOT / "raft.py").read_text().partition("\n# Part 2")
@@ -190,14 +194,14 @@ def test_the_recipe_for_a_new_operation_works(
     for name in "ReplicatedServer", "Startup":
         monkeypatch.setattr(f"tools.cluster.{name}", copy[name])
 
-    cluster, create = RaftCluster(3, tmp_path / "data"), {"type": "create", "key": 1}
+    cluster, create = RaftCluster(3, tmp_path / "data"), {"type": "recipe_create", "key": 1}
     assert cluster.ask("n1", create | {"value": 2}) == {"type": "create_ok"}
     cluster.start(*cluster.ids)
     cluster.advance(2)
     assert cluster.values() == [2, 2, 2]
     assert cluster.ask("n2", create | {"value": 3})["code"] == 21
     assert cluster.ask("n2", create | {"key": [], "value": 3})["code"] == 12
-    assert cluster.ask("n0", {"type": "count"}) == {"type": "count_ok", "count": 1}
+    assert cluster.ask("n0", {"type": "recipe_count"}) == {"type": "count_ok", "count": 1}
 
 
 def test_the_links_between_the_pages_work() -> None:
