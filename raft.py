@@ -2409,9 +2409,9 @@ def main() -> None:
         restore_cluster(Path(args.restore[0]), Path(expanduser(args.data_dir)).absolute())
         return
     if args.unreplicated and args.data_dir is not None:
-        parser.error(
-            f"--unreplicated writes no files, so it would keep nothing in {args.data_dir!r}; "
-            "remove either --unreplicated or --data-dir"
+        raise SystemExit(
+            f"--unreplicated writes no files, so it would keep nothing in {args.data_dir!r}. "
+            "Remove either --unreplicated or --data-dir."
         )
 
     data_dir = os.environ.get("MAELSTROM_DATA_DIR") if args.data_dir is None else args.data_dir

@@ -384,7 +384,7 @@ def test_the_options_without_files_write_none(
         text=True,
     )
     if is_refused:
-        assert done.returncode == 2 and not done.stdout and "writes no files" in done.stderr
+        assert done.returncode == 1 and not done.stdout and "writes no files" in done.stderr
     else:
         assert done.returncode == 0 and "write_ok" in done.stdout
     assert not [*tmp_path.iterdir()]
