@@ -1674,7 +1674,8 @@ class RecordFile:
         for line in self.file:
             text = line[9:-1]
             crc = crc32(text, self.crc)
-            if line != b"%08x %s\n" % (crc, text):
+            # The CRC starts at 0, so a copy of the length line would pass for the first record.
+            if line != b"%08x %s\n" % (crc, text) or not text.startswith(b"{"):
                 break
             self.length, self.crc = self.length + len(line), crc
             yield json.loads(text)

@@ -376,7 +376,10 @@ def filled(size: int, folder: Path) -> RaftCluster:
 
 
 def damaged_versions(data: bytes) -> Iterator[bytes]:
-    """Yields a file's contents with a flipped bit, zeros, or its end at each position in turn."""
+    """Yields a file's contents with a flipped bit, zeros, or its end at each position in turn.
+
+    Then drops, swaps and doubles each line but the last, whose copy would only be a torn record.
+    """
     for at in range(len(data)):
         yield data[:at] + bytes([data[at] ^ 1 << at % 8]) + data[at + 1 :]
         yield data[:at] + bytes(len(data[at : at + 512])) + data[at + 512 :]
@@ -385,6 +388,7 @@ def damaged_versions(data: bytes) -> Iterator[bytes]:
     for at in range(len(lines) - 1):
         yield b"".join([*lines[:at], *lines[at + 1 :]])
         yield b"".join([*lines[:at], lines[at + 1], lines[at], *lines[at + 2 :]])
+        yield b"".join([*lines[: at + 1], *lines[at:]])
 
 
 def test_damage_is_detected_anywhere_in_the_file(

@@ -232,7 +232,7 @@ def test_other_options_are_refused(args: str, backup: Path) -> None:
         (lambda path: write_records(path, HEADER), "ends before the node's state"),
         (lambda path: write_records(path, HEADER | {"format": 1}, STATE), "format is 1, not 2"),
         (lambda path: write_records(path, STATE), "format"),
-        (lambda path: write_records(path, ["no header"]), "list"),
+        (lambda path: write_records(path, ["no header"]), "bytes are intact"),
         (lambda path: write_records(path, HEADER, STATE | {"after": 7}), "cannot truncate"),
     ],
 )
