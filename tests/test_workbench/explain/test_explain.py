@@ -451,7 +451,8 @@ def test_a_body_without_a_type_is_reported_at_once(
 def test_node_that_does_nothing_with_a_reply_is_reported(tmp_path: Path) -> None:
     program = "node.on('echo', lambda msg: node.rpc('lin-tso', {'type': 'ts'}, lambda reply: None))"
     run = simulate(tmp_path, program, "-w echo --time-limit 1")
-    find(findings(run), "stalled-handler", nodes=["n0"], peer="lin-tso")
+    finding = find(findings(run), "stalled-handler", nodes=["n0"], peer="lin-tso")
+    assert [run.journal[id].type for id in finding.messages] == ["echo", "ts", "ts_ok"]
 
 
 @pytest.mark.parametrize(("callback", "is_log_clean"), [("None", True), ("1 / 0", False)])

@@ -317,7 +317,9 @@ def _unavailable_node(record: Record, timeout: RequestTimeout, request: Envelope
 def _stalled_handler(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
     """Detects a node that made an RPC, received the reply, and sent nothing until the timeout.
 
-    The RPC must belong to this request: it forwards the request, or no other request was pending.
+    The RPC is the node's last message. If another client's request was pending when it was sent,
+    it must forward this request. Otherwise it may be unrelated, such as a timer's: the record
+    cannot show which code sent it.
     """
     node = request.dest
     deadline = timeout.time - PIPE_LAG

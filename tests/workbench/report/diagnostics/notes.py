@@ -262,7 +262,8 @@ TEMPLATES: dict[Code, Template] = {
         "the timeout at {until:seconds}",
         "<{is_log_clean}Reply to the {type}. If the handler is still waiting, make sure that the "
         "node keeps processing its input meanwhile.>",
-        "<Request: {messages[0]}\nReply from {peer}: {messages[2]}>",
+        "<Request: {messages[0]}\nLast message from {node}: {messages[1]}\n"
+        "Reply from {peer}: {messages[2]}>",
     ),
     "node-unavailable": Template(
         "Request to {node} timed out",
