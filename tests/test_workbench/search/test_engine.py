@@ -52,6 +52,11 @@ CORRECT_NODES = {
     "txn": "-w txn-rw-register --consistency-models read-committed",
     "unique_ids": "-w unique-ids --nemesis partition",
 }
+NODE_NAMES = {
+    "": ["n1", "n2", "n3", "n4", "n5"],
+    "--nodes west,east,north": ["west", "east", "north"],
+    "--node-count 3": ["n0", "n1", "n2"],
+}
 
 
 def options_for(node: str, args: str, *node_args: str) -> Options:
@@ -93,6 +98,16 @@ def test_correct_nodes_pass_all_trials(node: str, tmp_path: Path) -> None:
 def test_a_trial_has_no_more_nodes_than_the_original(nodes: int) -> None:
     original, rng = replace(BROADCAST, node_count=nodes), Random(1)
     assert max(generate(original, rng).node_count for _ in range(200)) == nodes
+
+
+@pytest.mark.parametrize("args", NODE_NAMES)
+def test_a_trial_and_its_command_keep_the_first_node_names(args: str) -> None:
+    original, rng = flags.parse(["--bin", str(BROADCAST.bin), *args.split()]), Random(1)
+    trials = [generate(original, rng) for _ in range(20)]
+    assert {trial.node_count for trial in trials} >= {1, 2, 3}
+    for trial in trials:
+        names = NODE_NAMES[args][: trial.node_count]
+        assert trial.node_ids == flags.parse(to_argv(trial)).node_ids == names
 
 
 def test_a_trial_has_the_original_faults_or_none() -> None:
@@ -233,6 +248,13 @@ def test_micro_operations_are_removed_but_transactions_never_become_empty() -> N
     ops = [ScheduledOp(0.0, 0, "txn", [1, 2]), ScheduledOp(0.0, 0, "txn", [3])]
     trials = shrink.remove_micro_operations(fake_counterexample(1)._replace(ops=ops))
     assert values_of(trials) == [[[2], [3]], [[1], [3]]]
+
+
+@pytest.mark.parametrize("args", NODE_NAMES)
+def test_removing_a_node_keeps_the_names_of_the_others(args: str) -> None:
+    original = flags.parse(["--bin", str(BROADCAST.bin), *args.split()])
+    (trial,) = shrink.remove_one_node(fake_counterexample(1)._replace(replay=original))
+    assert trial.node_ids == flags.parse(to_argv(trial)).node_ids == NODE_NAMES[args][:-1]
 
 
 def test_the_shrinker_postpones_trials_and_then_retries_all_with_new_seeds() -> None:

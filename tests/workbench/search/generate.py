@@ -1,8 +1,8 @@
 """Generates random trials from the original test.
 
 Nodes that are correct under the original test must pass every trial. So a trial never has more
-nodes than the original test, and never adds a new kind of fault. A trial may have a higher latency,
-because Maelstrom does not guarantee the order in which messages arrive.
+nodes than the original test, never renames a node, and never adds a new kind of fault. A trial may
+have a higher latency, because Maelstrom does not guarantee the order in which messages arrive.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def generate(original: Options, rng: Random, startup: float = 0, min_size: float
 def _scaled_down(original: Options, rng: Random, startup: float, size: float) -> Options:
     """Returns a trial with a random cluster size, load and fault schedule."""
     workload = WORKLOADS[original.workload]
-    nodes = min(original.node_count, rng.choice([1, 2, 2, 3, 3, 1 + int(2 * size)]))
+    node_count = min(original.node_count, rng.choice([1, 2, 2, 3, 3, 1 + int(2 * size)]))
     nemesis = original.nemesis if rng.random() < FAULT_PROBABILITY else ()
     seconds = rng.choice([0.1, 0.2, 0.5] if size < QUICK_SIZE else [0.5, 1.0, 2.0, 4.0])
     if nemesis:
@@ -99,8 +99,9 @@ def _scaled_down(original: Options, rng: Random, startup: float, size: float) ->
     trial = replace(
         original,
         seed=rng.randrange(SEEDS),
-        node_count=nodes,
-        concurrency=nodes * workload.threads_per_node * rng.choice([1, 1, 2, 4]),
+        node_count=node_count,
+        nodes=original.nodes[:node_count],
+        concurrency=node_count * workload.threads_per_node * rng.choice([1, 1, 2, 4]),
         time_limit=rounded(startup + seconds),
         rate=rounded(op_count / seconds),
         nemesis=nemesis,

@@ -53,8 +53,13 @@ def remove_extra_clients(example: Counterexample) -> Iterator[Options]:
 def remove_one_node(example: Counterexample) -> Iterator[Options]:
     trial = example.replay
     clients_per_node = trial.concurrency // trial.node_count
-    if nodes := trial.node_count - 1:
-        yield replace(trial, node_count=nodes, concurrency=nodes * clients_per_node)
+    if node_count := trial.node_count - 1:
+        yield replace(
+            trial,
+            node_count=node_count,
+            nodes=trial.nodes[:node_count],
+            concurrency=node_count * clients_per_node,
+        )
 
 
 def keep_only_witness(example: Counterexample) -> Iterator[Options]:

@@ -93,7 +93,7 @@ TEMPLATES: dict[Code, Template] = {
     "counterexample": Template(
         "The test itself passed, but the search found a counterexample",
         "{output}",
-        "<That trial has --node-count {node_count[0]}, whereas the test has {node_count[1]}.\n>"
+        "<That trial has {node_count[0]} of the test's {node_count[1]} nodes.\n>"
         "<That trial has a latency of {latency[0]:g} ms ({latency_dist[0]}), whereas the test has "
         "{latency[1]:g} ms ({latency_dist[1]}).>",
         cases={"unknown": Template("The test found no anomaly, but the search did")},
