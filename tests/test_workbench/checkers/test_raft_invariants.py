@@ -140,6 +140,43 @@ def test_bug_in_the_checker_aborts_a_strict_test(
     assert matches(run.metadata.abort, "checker-bug")
 
 
+@pytest.mark.parametrize(
+    ("receivers", "expected"),
+    [
+        (["n2", "n0"], 0),
+        (["n0", "n2"], 1),
+        (["n0", "n2", "n0"], 1),
+        (["n0"], 0),  # n0 has passed the request on to n2
+        (["n0", "n3"], None),
+        (["n2", "n2"], None),
+        (["n2", "n2", "n2", "n0"], None),
+    ],
+)
+def test_a_reply_is_paired_by_peer_unless_that_is_ambiguous(
+    receivers: list[str], expected: int | None
+) -> None:
+    """All requests have the same msg_id, and n2 replies. `expected` is an index in `receivers`."""
+    requests = [("n1", dest, WRITE) for dest in receivers]
+    write_ok = "n2", "n1", {"type": "write_ok", "in_reply_to": WRITE["msg_id"]}
+    messages, _ = parse(recorded(*requests, write_ok, *FIRST_TERM))
+    assert messages[len(requests)].request is (None if expected is None else messages[expected])
+
+
+def test_a_truncation_is_found_if_the_leader_counts_ids_for_each_peer() -> None:
+    def to_both_followers(request: Message, msg_id: int) -> list[Message]:
+        src, _, body = request
+        return [(src, dest, body | {"msg_id": msg_id}) for dest in ("n2", "n0")]
+
+    run = recorded(
+        *FIRST_TERM[:2],
+        *to_both_followers(append("n1", 1, entries=(1, 1)), msg_id=1),
+        ack("n2", "n1", 1, in_reply_to=1),
+        *to_both_followers(append("n1", 1, (1, 2), (1,)), msg_id=2),
+        ack("n2", "n1", 1, success=False, in_reply_to=2),
+    )
+    assert codes(warnings(check(run))) == ["no-truncation"]
+
+
 def test_a_truncated_body_is_not_parsed() -> None:
     """A body with its middle cut out can still be valid JSON."""
     excerpt = Envelope(0, "n0", "n1", 0, "append_entries", '{"term": 1, "a": "…"}', is_whole=False)

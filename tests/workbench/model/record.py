@@ -235,18 +235,25 @@ class Record:
 
     @CachedQuery
     def calls(self) -> dict[int, Call]:
-        """All requests from clients and nodes, with their replies, keyed by request journal id."""
+        """All requests from clients and nodes, with their replies, keyed by request journal id.
+
+        Some nodes use one msg_id for several peers, so a reply belongs to the latest request with
+        its id that was sent to the replying node. If there is none, the receiver is ignored,
+        because a leader may answer a request that a follower received.
+        """
         calls: dict[int, Call] = {}
-        latest: dict[tuple[str, str], Call] = {}  # keyed by (sender, msg_id)
+        latest: dict[object, Call] = {}  # keyed by id = (sender, msg_id), and by (id, receiver)
         for message in self.messages:
             is_reply = message.in_reply_to is not None or self.is_client(message.dest)
             if is_reply:
-                call = latest.get((message.dest, str(message.in_reply_to)))
+                id = message.dest, str(message.in_reply_to)
+                call = latest.get((id, message.src), latest.get(id))
                 has_valid_id = self.is_node(message.dest) or type(message.in_reply_to) is int
                 if call and has_valid_id and not call.reply:
                     call.reply = message
             if message.expects_reply:
-                latest[message.src, str(message.msg_id)] = call = Call(message)
+                id = message.src, str(message.msg_id)
+                latest[id] = latest[id, message.dest] = call = Call(message)
                 if not is_reply:
                     calls[message.id] = call
         return calls

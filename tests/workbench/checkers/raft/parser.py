@@ -213,15 +213,21 @@ def _entry_term(entry: Any, leader_term: int) -> int | None:
 
 
 def _classify(normalized: Sequence[Message]) -> list[Message]:
-    """Converts each message to its Message subclass, and links each reply to its request."""
+    """Converts each message to its Message subclass, and links each reply to its request.
+
+    As in `Record.calls`, a request that was sent to the replying node is preferred. But if several
+    requests fit equally well, the reply is linked to none of them.
+    """
     shapes = defaultdict[str, set[str]](set)  # the field names seen in each message type
     for message in normalized:
         shapes[message.fields.get("type", "")].update(message.fields)
-    messages, requests = list[Message](), dict[tuple[str, str], Message | None]()
+    messages = list[Message]()
+    requests = dict[object, Message | None]()  # by id = (sender, msg_id), and by (id, receiver)
     pre_votes = set[tuple[str, str]]()  # (candidate, voter)
     for message in normalized:
         envelope, fields, name = message.envelope, message.fields, message.fields.get("type", "")
-        message.request = requests.get((message.dest, str(envelope.in_reply_to)))
+        id = message.dest, str(envelope.in_reply_to)
+        message.request = requests.get((id, message.src), requests.get(id))
         cls = _class_of(message, shapes[name])
         if fields.get("pre_vote") or PRE_VOTE_TYPE.search(name):
             cls, fields["pre_vote"] = Opaque, True
@@ -233,7 +239,8 @@ def _classify(normalized: Sequence[Message]) -> list[Message]:
         messages.append(cls(envelope, message.request, fields, message.extras))
         if envelope.expects_reply:  # a reused msg_id makes replies ambiguous
             id = message.src, str(envelope.msg_id)
-            requests[id] = None if id in requests else messages[-1]
+            for key in id, (id, message.dest):
+                requests[key] = None if key in requests else messages[-1]
     return messages
 
 
