@@ -139,7 +139,9 @@ def send(dest, type, **body):
     print(json.dumps(message), flush=True)
 
 # Read unbuffered, so that the next message stays in the pipe, where the workbench can see it.
-for number, line in enumerate(open(0, "rb", buffering=0)):
+# If this loop raises, the file is collected. That must not close stdin, or a message that arrives
+# later would never enter the pipe.
+for number, line in enumerate(open(0, "rb", buffering=0, closefd=False)):
     message = json.loads(line)
     me, src, request = message["dest"], message["src"], message["body"]
     other = "n1" if me == "n0" else "n0"
