@@ -156,9 +156,9 @@ def test_a_reply_is_paired_by_peer_unless_that_is_ambiguous(
     receivers: list[str], expected: int | None
 ) -> None:
     """All requests have the same msg_id, and n2 replies. `expected` is an index in `receivers`."""
-    requests = [("n1", dest, WRITE) for dest in receivers]
-    write_ok = "n2", "n1", {"type": "write_ok", "in_reply_to": WRITE["msg_id"]}
-    messages, _ = parse(recorded(*requests, write_ok, *FIRST_TERM))
+    requests = [("n1", dest, {"type": "ping", "msg_id": 9}) for dest in receivers]
+    ping_ok = "n2", "n1", {"type": "ping_ok", "in_reply_to": 9}
+    messages, _ = parse(recorded(*requests, ping_ok, *FIRST_TERM))
     assert messages[len(requests)].request is (None if expected is None else messages[expected])
 
 
@@ -352,6 +352,16 @@ LEGAL_EXCHANGES = {
         ("n0", "n2", {"type": "forward_ok", "in_reply_to": 7}),
         CLIENT_READ,
         READ_OK,
+    ],
+    "a leader answers a relayed write while a direct one with the same msg_id is pending": [
+        *FIRST_TERM,
+        ("n2", "n0", WRITE | {"value": 3}),
+        ("n0", "n1", WRITE | {"value": 3}),
+        append("n1", 1, (1, 2), (1,)),
+        ack("n2", "n1", 1),
+        ("n2", "n1", WRITE),
+        ("n1", "n2", append("n1", 1, (1, 3))[2] | {"entries": [[1, "n2", WRITE]]}),
+        ("n1", "n2", {"type": "write_ok", "in_reply_to": 5}),
     ],
     "some nodes are learners": [
         campaign("n4", 1, dest="n1"),

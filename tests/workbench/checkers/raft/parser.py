@@ -216,18 +216,20 @@ def _classify(normalized: Sequence[Message]) -> list[Message]:
     """Converts each message to its Message subclass, and links each reply to its request.
 
     As in `Record.calls`, a request that was sent to the replying node is preferred. But if several
-    requests fit equally well, the reply is linked to none of them.
+    requests fit equally well, the reply is linked to none of them. A reply such as write_ok fits a
+    request to any node equally well, because followers relay operations to the leader.
     """
     shapes = defaultdict[str, set[str]](set)  # the field names seen in each message type
     for message in normalized:
         shapes[message.fields.get("type", "")].update(message.fields)
-    messages = list[Message]()
-    requests = dict[object, Message | None]()  # by id = (sender, msg_id), and by (id, receiver)
+    # Requests are keyed by id = (sender, msg_id), and by (id, receiver).
+    messages, requests = list[Message](), dict[object, Message | None]()
     pre_votes = set[tuple[str, str]]()  # (candidate, voter)
     for message in normalized:
         envelope, fields, name = message.envelope, message.fields, message.fields.get("type", "")
         id = message.dest, str(envelope.in_reply_to)
-        message.request = requests.get((id, message.src), requests.get(id))
+        preferred = id if name in CLIENT_TYPES else (id, message.src)
+        message.request = requests.get(preferred, requests.get(id))
         cls = _class_of(message, shapes[name])
         if fields.get("pre_vote") or PRE_VOTE_TYPE.search(name):
             cls, fields["pre_vote"] = Opaque, True
