@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, get_args
 
@@ -486,6 +487,17 @@ def test_a_node_with_damaged_files_may_lose_its_term(damaged: str, expected: lis
     run.history.insert(
         0, Op("nemesis", "info", "start-corrupt", {damaged: Keyword("killed")}, 1, 0)
     )
+    assert codes(warnings(check(run))) == expected
+
+
+@pytest.mark.parametrize(("sender", "expected"), [("central", []), ("c9", ["commit-before-reply"])])
+def test_a_node_is_not_taken_for_a_client_because_of_its_name(
+    sender: str, expected: list[Code]
+) -> None:
+    """A write from a node may be a retry, which the leader can answer at once."""
+    write_ok = {"type": "write_ok", "in_reply_to": 5}
+    run = recorded(*FIRST_TERM, (sender, "n1", WRITE), ("n1", sender, write_ok))
+    run.known_options = replace(run.options, nodes=("n0", "n1", "n2", "n3", "central"))
     assert codes(warnings(check(run))) == expected
 
 

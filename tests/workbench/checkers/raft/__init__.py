@@ -96,7 +96,7 @@ def _check_safety(
     elections = Elections(knowledge)
     leader_logs = LeaderLogs(messages)
     follower_logs = FollowerLogs(knowledge, elections, leader_logs.origin, messages)
-    commits = Commits(knowledge, elections, leader_logs)
+    commits = Commits(knowledge, elections, leader_logs, record.options.node_ids)
     reads = Reads(record.options.node_ids)
 
     for message, is_arrival in _events(messages):

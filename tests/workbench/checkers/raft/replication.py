@@ -6,7 +6,7 @@ import json
 import math
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from workbench.checkers.raft.elections import Delivered, Elections, Knowledge
@@ -251,8 +251,15 @@ class Commits:
     Follows each write from the client's request to its log entry and the leader's reply.
     """
 
-    def __init__(self, knowledge: Knowledge, elections: Elections, leaders: LeaderLogs) -> None:
+    def __init__(
+        self,
+        knowledge: Knowledge,
+        elections: Elections,
+        leaders: LeaderLogs,
+        nodes: Collection[str],
+    ) -> None:
         self._knowledge, self._elections, self._leaders = knowledge, elections, leaders
+        self._nodes = nodes
 
         # Upper bounds on what leaders can know about their followers
         # An upper bound on the entries that each ack covers.
@@ -295,7 +302,7 @@ class Commits:
                 yield from self._check_reply(request)
                 yield from self._check_round_trip(request)
         elif message.writes:
-            if message.src.startswith("c"):
+            if message.src not in self._nodes:
                 self._times_written.update(map(str, message.writes))
                 self._entries_before[message] = self._latest_entries.get(message.dest)
             key = message.src + _without_ids(message.envelope.content)
