@@ -184,6 +184,15 @@ def test_a_truncated_body_is_not_parsed() -> None:
     assert excerpt.content == {}
 
 
+RELAYED_AND_DIRECT_WRITES = [
+    *FIRST_TERM,
+    ("n2", "n0", WRITE | {"value": 3}),
+    ("n0", "n1", WRITE | {"value": 3}),
+    append("n1", 1, (1, 2), (1,)),
+    ack("n2", "n1", 1),
+    ("n2", "n1", WRITE),
+    ("n1", "n2", append("n1", 1, (1, 3))[2] | {"entries": [[1, "n2", WRITE]]}),
+]
 LEGAL_EXCHANGES = {
     "the first leader is fixed in advance": [*FIRST_TERM[2:], *SECOND_TERM],
     "the fixed first leader starts after an election": [
@@ -355,14 +364,12 @@ LEGAL_EXCHANGES = {
         READ_OK,
     ],
     "a leader answers a relayed write while a direct one with the same msg_id is pending": [
-        *FIRST_TERM,
-        ("n2", "n0", WRITE | {"value": 3}),
-        ("n0", "n1", WRITE | {"value": 3}),
-        append("n1", 1, (1, 2), (1,)),
-        ack("n2", "n1", 1),
-        ("n2", "n1", WRITE),
-        ("n1", "n2", append("n1", 1, (1, 3))[2] | {"entries": [[1, "n2", WRITE]]}),
+        *RELAYED_AND_DIRECT_WRITES,
         ("n1", "n2", {"type": "write_ok", "in_reply_to": 5}),
+    ],
+    "the same, with a reply that has a second field for its type": [
+        *RELAYED_AND_DIRECT_WRITES,
+        ("n1", "n2", {"type": "write_ok", "kind": "response", "in_reply_to": 5}),
     ],
     "some nodes are learners": [
         campaign("n4", 1, dest="n1"),

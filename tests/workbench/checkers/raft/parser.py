@@ -62,6 +62,7 @@ RAFT_TEXT = re.compile("term|vote", re.IGNORECASE)
 CLIENT_TYPES = {"read", "write", "cas", "txn", "readok", "writeok", "casok", "txnok"}
 PRE_VOTE_TYPE = re.compile("pre(request)?vote")
 REPLY_TYPE = re.compile(r"response|reply|(res|resp|rsp|result|ok|ack)\b")
+REQUEST_FIELDS = FIELDS.keys() - {"type", "term", "pre_vote", "vote_granted", "success", "ignored"}
 
 # Defaults for fields that are null or absent. Go's omitempty leaves out every zero value.
 DEFAULTS: dict[str, Any] = {
@@ -222,15 +223,22 @@ def _classify(normalized: Sequence[Message]) -> list[Message]:
     shapes = defaultdict[str, set[str]](set)  # the field names seen in each message type
     for message in normalized:
         shapes[message.fields.get("type", "")].update(message.fields)
+    # An in_reply_to of 0 is an id in some programs. Others put it in every request, so also in the
+    # run's first one.
+    placeholder = next(
+        (each.envelope.in_reply_to for each in normalized if each.fields.keys() & REQUEST_FIELDS),
+        None,
+    )
     # Requests are keyed by id = (sender, msg_id), and by (id, receiver).
-    messages, requests = list[Message](), dict[object, Message | None]()
+    messages, requests = list[Message](), defaultdict[object, list[Message]](list)
     pre_votes = set[tuple[str, str]]()  # (candidate, voter)
     for message in normalized:
         envelope, fields, name = message.envelope, message.fields, message.fields.get("type", "")
         id = message.dest, str(envelope.in_reply_to)
-        preferred = id if name in CLIENT_TYPES else (id, message.src)
-        message.request = requests.get(preferred, requests.get(id))
-        cls = _class_of(message, shapes[name])
+        preferred = id if _squash(envelope.type) in CLIENT_TYPES else (id, message.src)
+        fits = requests[preferred] or requests[id]
+        message.request = fits[0] if len(fits) == 1 else None
+        cls = _class_of(message, shapes[name], [] if envelope.in_reply_to == placeholder else fits)
         if fields.get("pre_vote") or PRE_VOTE_TYPE.search(name):
             cls, fields["pre_vote"] = Opaque, True
             pre_votes.add((message.src, message.dest))
@@ -239,36 +247,61 @@ def _classify(normalized: Sequence[Message]) -> list[Message]:
         if cls in (VoteResult, AppendResult) and message.request:
             fields.setdefault("term", message.request.fields.get("term"))
         messages.append(cls(envelope, message.request, fields, message.extras))
-        if envelope.expects_reply:  # a reused msg_id makes replies ambiguous
+        if envelope.expects_reply:
             id = message.src, str(envelope.msg_id)
             for key in id, (id, message.dest):
-                requests[key] = None if key in requests else messages[-1]
-    return messages
+                requests[key].append(messages[-1])
+    # If votes and acknowledgements share a type, only its request shows which of them a reply is.
+    vote_types = {each.fields["type"] for each in messages if isinstance(each, VoteResult)}
+    ack_types = {each.fields["type"] for each in messages if isinstance(each, AppendResult)}
+    return [
+        Opaque(each.envelope, None, each.fields, each.extras)
+        if isinstance(each, VoteResult | AppendResult)
+        and not each.request
+        and each.fields["type"] in vote_types & ack_types
+        else each
+        for each in messages
+    ]
 
 
-def _class_of(message: Message, shape: set[str]) -> type[Message]:
-    """Returns the Message subclass for a message. `shape` holds the fields seen in its type.
+def _class_of(message: Message, shape: set[str], requests: Sequence[Message]) -> type[Message]:
+    """Returns the Message subclass for a message.
 
-    The type name takes precedence over the fields, because some programs send every field in every
-    message.
+    `shape` holds the fields seen in its type, and `requests` the messages that its in_reply_to may
+    refer to. A message that may answer an RPC is neither taken for a request nor ignored. Apart
+    from that, the type name takes precedence over the fields, because some programs send every
+    field in every message.
     """
-    name, request = message.fields.get("type", ""), type(message.request)
+    fields, name, request = message.fields, message.fields.get("type", ""), type(message.request)
     is_vote, is_append = "vote" in name, bool(re.search("append.*entr", name))
-    replies_to_rpc = request in (RequestVote, AppendEntries) and message.envelope.in_reply_to
+    # Without a usable id, a reply is recognized by its result, which may have any name.
+    has_boolean = bool in map(type, [*fields.values(), *message.extras.values()])
+    may_answer_rpc = any(isinstance(each, RequestVote | AppendEntries) for each in requests) or (
+        has_boolean
+        and not ("term" in fields and fields.keys() & REQUEST_FIELDS)
+        and Message not in map(type, requests)  # such as a forwarded operation
+    )
     if "snapshot" in name:
         return Opaque
-    if name in CLIENT_TYPES or not ("term" in shape or is_vote or is_append or replies_to_rpc):
+    if (
+        not fields  # its sender or its receiver is a client or a service
+        or _squash(message.envelope.type) in CLIENT_TYPES
+        or not ("term" in shape or is_vote or is_append or may_answer_rpc)
+    ):
         return Message
     has_last = shape & {"last_log_index", "last_log_term"}
     has_prev = shape & {"prev_log_index", "prev_log_term"} or shape >= {"entries", "leader_id"}
     has_result = shape & {"vote_granted", "success"}
-    if replies_to_rpc or REPLY_TYPE.search(name) or (has_result and not (has_last or has_prev)):
+    if may_answer_rpc or REPLY_TYPE.search(name) or (has_result and not (has_last or has_prev)):
         if request is Opaque or not has_result or not ("term" in shape or message.request):
             return Opaque
-        if is_vote or request is RequestVote or has_result == {"vote_granted"}:
+        answers_append = is_append or request is AppendEntries
+        if is_vote or request is RequestVote or not ("success" in shape or answers_append):
             field = "vote_granted" if "vote_granted" in shape else "success"
-            message.fields["vote_granted"] = message.fields.get(field) or False
-            return VoteResult
+            fields["vote_granted"] = fields.get(field) or False
+            # "success" may be meant for the other RPC, and an unknown field may hold the vote.
+            may_be_granted = field == "success" and any(v is True for v in message.extras.values())
+            return Opaque if may_be_granted and not fields["vote_granted"] else VoteResult
         return AppendResult
     if is_vote or (has_last and not has_prev and not is_append and "leader_id" not in shape):
         return RequestVote
