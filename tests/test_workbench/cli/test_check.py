@@ -207,6 +207,30 @@ def test_polls_may_rewind_after_subscribe_but_not_after_assign(
     assert exit_status == status and ("nonmonotonic-poll" in line) == bool(status)
 
 
+@pytest.mark.parametrize(
+    ("completion", "valid"),
+    [
+        (":ok :poll [[:poll]]", None),
+        (":ok :poll nil", None),
+        (":ok :txn []", False),
+        (":ok :poll [[:poll {}]]", False),
+        (":info :poll [[:poll]]", False),
+        (":ok :poll [[:poll {5 [[0 1]]}]]", True),
+    ],
+)
+def test_an_ok_poll_needs_a_result(completion: str, valid: bool | None, tmp_path: Path) -> None:
+    lines = (
+        "0 :invoke :send [[:send 5 1]]",
+        "0 :ok :send [[:send 5 [0 1]]]",
+        f"0 :invoke {completion.split()[1]} [[:poll]]",
+        f"0 {completion}",
+    )
+    path = written(tmp_path, "\n".join(lines))
+    (result,) = check.check_path(path, "kafka")
+    assert result.verdict.valid is valid
+    assert ("Maelstrom 0.2.3" in result.to_text(path)) == (valid is None)
+
+
 def test_text_that_merely_quotes_a_log_is_rejected(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -228,6 +228,11 @@ def _parse_micro_ops(op: Op) -> tuple[Records, Records]:
             f"the {op.f} at index {op.index} must be a list like [[:send key message]] "
             f"or [[:poll {{key [[offset message]]}}]], not {show(op.value)}"
         ) from error
+    if op.type == "ok" and ([Keyword("poll")] in op.value if op.value else op.f == "poll"):
+        raise HistoryError(
+            f"the ok {op.f} at index {op.index} has no result. Maelstrom 0.2.3 omits the results "
+            "of the final polls from history.edn. Check the run's history.txt instead"
+        )
     return sent, polled
 
 
