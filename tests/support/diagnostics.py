@@ -103,6 +103,7 @@ FINDINGS = [
     exited(-11, "starting", "out of memory"),
     exited(1, "Traceback (most recent call last):", '  File "/me/node", line 7', "KeyError: 1"),
     exited(1, "ModuleNotFoundError: No module named 'node'"),
+    exited(1, "ModuleNotFoundError: No module named 'node'. Did you mean: 'code'?"),
     exited(127, "/usr/bin/env: 'python3\\r': No such file or directory"),
     exited(1, "Error: Unable to access jarfile node.jar"),
     example("cannot-start", program="/me/node", error="Permission denied"),

@@ -27,7 +27,7 @@ OUTPUT_HINTS: dict[Code, dict[str, str]] = {
         r"^\s*\ufeff": "Remove the byte order mark at the start of the line.",
     },
     "node-exited": {
-        r"(?m)No module named 'node'$": "Set PYTHONPATH={node_py.parent:shell}, or link node.py "
+        r"No module named 'node'": "Set PYTHONPATH={node_py.parent:shell}, or link node.py "
         "next to the program:\nln -s {node_py:shell} {program_dir:shell}",
         r"env: .*(\r|\\r)": CRLF_HINT,
         r"No such file or directory|Unable to access jarfile|Cannot find module": "As in "
