@@ -53,7 +53,9 @@ cas (compare-and-set) writes only if the current value is `from`. Otherwise it
 returns error 22: read the key again and retry. Error 20 means that the key does
 not exist; with create_if_not_exists, cas creates it instead. lin-kv always returns
 the latest value. seq-kv may return a stale one; to force a fresh read, a node can
-first write an increasing number to a key of its own.
+first write an increasing number to a key of its own. seq-kv may also run a cas
+that changes nothing on a stale value, so a successful cas from 3 to 3 does not
+prove that a read was fresh.
 """
 
 
