@@ -73,7 +73,7 @@ def test_bug_is_found_if_ids_or_types_identify_the_replies(
             assert violations(translated(run, dialect)) == [code], (ids, type)
 
 
-def request(message: Sent, msg_id: int, **more: Any) -> Sent:
+def request(message: Sent, msg_id: int | None, **more: Any) -> Sent:
     src, dest, body = message
     return src, dest, body | {"msg_id": msg_id} | more
 
@@ -113,6 +113,14 @@ CLASSES: dict[str, tuple[list[Sent], type[Message]]] = {
         [request(CAMPAIGN, 90, pre_vote=True), response("x", 90, result=True)],
         Opaque,
     ),
+    "a reply in its request's type, to a pre-vote whose id another message had": (
+        [
+            request(FORWARD, 90),
+            request(CAMPAIGN, 90, pre_vote=True),
+            response("request_vote", 90, vote_granted=True),
+        ],
+        Opaque,
+    ),
     "a reply to id 0 that has every field": (
         [request(CAMPAIGN, 0), response("x", 0, **ZERO_VALUES, term=1)],
         VoteResult,
@@ -139,8 +147,12 @@ CLASSES: dict[str, tuple[list[Sent], type[Message]]] = {
     ),
     "a result of an unknown name, without ids": ([response("x", result=True)], Opaque),
     "a result beside a request's field, without a term": (
-        [response("x", success=False, last_log_index=3)],
+        [response("x", success=False, last_log_term=3)],
         Opaque,
+    ),
+    "an acknowledgement without ids that reports its last index": (
+        [response("x", term=1, success=True, last_log_index=3)],
+        AppendResult,
     ),
     "no result and no ids": ([FORWARD], Message),
     "an acknowledgement without ids whose type is never a vote's": (
@@ -185,6 +197,24 @@ CLASSES: dict[str, tuple[list[Sent], type[Message]]] = {
         VoteResult,
     ),
 }
+
+
+def test_a_placeholder_id_is_not_paired_with_another_message() -> None:
+    """The node's RPCs have no ids, but its other messages count from 0."""
+    init_ok = "n1", "c0", {"type": "init_ok", "msg_id": 0}
+    run = recorded(
+        init_ok,
+        request(CAMPAIGN, None, in_reply_to=0),
+        response("rv_res", 0, vote_granted=True),
+        *FIRST_TERM[2:],
+    )
+    assert not parse(run)[0][2].request
+    assert not violations(run)
+
+
+def test_an_opaque_reply_may_have_the_id_of_a_message_to_a_client() -> None:
+    init_ok = "n1", "c0", {"type": "init_ok", "msg_id": 90}
+    assert not violations(recorded(*FIRST_TERM, init_ok, response("x", 90, term=1)))
 
 
 @pytest.mark.parametrize("name", CLASSES)

@@ -80,7 +80,9 @@ class Opaque(Message):
     def may_elect(self) -> bool:
         """Whether this message could be part of an election. A pre-vote or a snapshot is not."""
         requests = filter(None, [self, self.request])
-        return not any(r.fields.get("pre_vote") or "snapshot" in r.fields["type"] for r in requests)
+        return not any(
+            r.fields.get("pre_vote") or "snapshot" in r.fields.get("type", "") for r in requests
+        )
 
     @property
     def may_carry_entries(self) -> bool:

@@ -62,7 +62,8 @@ RAFT_TEXT = re.compile("term|vote", re.IGNORECASE)
 CLIENT_TYPES = {"read", "write", "cas", "txn", "readok", "writeok", "casok", "txnok"}
 PRE_VOTE_TYPE = re.compile("pre(request)?vote")
 REPLY_TYPE = re.compile(r"response|reply|(res|resp|rsp|result|ok|ack)\b")
-REQUEST_FIELDS = FIELDS.keys() - {"type", "term", "pre_vote", "vote_granted", "success", "ignored"}
+# The fields that mark a request. Not leader_id or an index, which replies often carry as a hint.
+REQUEST_FIELDS = {"candidate_id", "last_log_term", "prev_log_term", "entries"}
 
 # Defaults for fields that are null or absent. Go's omitempty leaves out every zero value.
 DEFAULTS: dict[str, Any] = {
@@ -236,9 +237,11 @@ def _classify(normalized: Sequence[Message]) -> list[Message]:
         envelope, fields, name = message.envelope, message.fields, message.fields.get("type", "")
         id = message.dest, str(envelope.in_reply_to)
         preferred = id if _squash(envelope.type) in CLIENT_TYPES else (id, message.src)
-        fits = requests[preferred] or requests[id]
-        message.request = fits[0] if len(fits) == 1 else None
-        cls = _class_of(message, shapes[name], [] if envelope.in_reply_to == placeholder else fits)
+        fits, has_id = requests[preferred] or requests[id], envelope.in_reply_to != placeholder
+        # The placeholder is also a real id if the node numbers its RequestVotes from 0.
+        if len(fits) == 1 and (has_id or isinstance(fits[0], RequestVote)):
+            message.request = fits[0]
+        cls = _class_of(message, shapes[name], fits if has_id else [])
         if fields.get("pre_vote") or PRE_VOTE_TYPE.search(name):
             cls, fields["pre_vote"] = Opaque, True
             pre_votes.add((message.src, message.dest))
@@ -268,9 +271,9 @@ def _class_of(message: Message, shape: set[str], requests: Sequence[Message]) ->
     """Returns the Message subclass for a message.
 
     `shape` holds the fields seen in its type, and `requests` the messages that its in_reply_to may
-    refer to. A message that may answer an RPC is neither taken for a request nor ignored. Apart
-    from that, the type name takes precedence over the fields, because some programs send every
-    field in every message.
+    refer to. If its id or its result shows that a message may answer an RPC, it is neither taken
+    for a request nor ignored. Apart from that, the type name takes precedence over the fields,
+    because some programs send every field in every message.
     """
     fields, name, request = message.fields, message.fields.get("type", ""), type(message.request)
     is_vote, is_append = "vote" in name, bool(re.search("append.*entr", name))
@@ -279,7 +282,7 @@ def _class_of(message: Message, shape: set[str], requests: Sequence[Message]) ->
     may_answer_rpc = any(isinstance(each, RequestVote | AppendEntries) for each in requests) or (
         has_boolean
         and not ("term" in fields and fields.keys() & REQUEST_FIELDS)
-        and Message not in map(type, requests)  # such as a forwarded operation
+        and {*map(type, requests)} != {Message}  # not if it answers only a forward or the like
     )
     if "snapshot" in name:
         return Opaque
@@ -295,8 +298,11 @@ def _class_of(message: Message, shape: set[str], requests: Sequence[Message]) ->
     if may_answer_rpc or REPLY_TYPE.search(name) or (has_result and not (has_last or has_prev)):
         if request is Opaque or not has_result or not ("term" in shape or message.request):
             return Opaque
-        answers_append = is_append or request is AppendEntries
-        if is_vote or request is RequestVote or not ("success" in shape or answers_append):
+        if (
+            is_vote
+            or request is RequestVote
+            or (has_result == {"vote_granted"} and not is_append and request is not AppendEntries)
+        ):
             field = "vote_granted" if "vote_granted" in shape else "success"
             fields["vote_granted"] = fields.get(field) or False
             # "success" may be meant for the other RPC, and an unknown field may hold the vote.
