@@ -188,6 +188,14 @@ CLASSES: dict[str, tuple[list[Sent], type[Message]]] = {
         [request(CAMPAIGN, 90), response("reply", 90, term=1, success=False, elected=True)],
         Opaque,
     ),
+    "an acknowledgement of an unknown name in a type that has success": (
+        [response("x", success=True), request(APPEND, 90), response("x", 90, result=True)],
+        Opaque,
+    ),
+    "a rejection beside an unknown flag": (
+        [request(APPEND, 90), response("x", 90, success=False, is_final=True)],
+        AppendResult,
+    ),
     "a success beside an unknown flag": (
         [request(CAMPAIGN, 90), response("reply", 90, term=1, success=True, is_final=True)],
         VoteResult,

@@ -298,6 +298,8 @@ def _class_of(message: Message, shape: set[str], requests: Sequence[Message]) ->
     if may_answer_rpc or REPLY_TYPE.search(name) or (has_result and not (has_last or has_prev)):
         if request is Opaque or not has_result or not ("term" in shape or message.request):
             return Opaque
+        # "success" may be meant for other replies of this type, and an unknown flag be the result.
+        has_flag = any(value is True for value in message.extras.values())
         if (
             is_vote
             or request is RequestVote
@@ -305,10 +307,10 @@ def _class_of(message: Message, shape: set[str], requests: Sequence[Message]) ->
         ):
             field = "vote_granted" if "vote_granted" in shape else "success"
             fields["vote_granted"] = fields.get(field) or False
-            # "success" may be meant for the other RPC, and an unknown field may hold the vote.
-            may_be_granted = field == "success" and any(v is True for v in message.extras.values())
-            return Opaque if may_be_granted and not fields["vote_granted"] else VoteResult
-        return AppendResult
+            return (
+                Opaque if has_flag and field == "success" and not fields.get(field) else VoteResult
+            )
+        return Opaque if has_flag and "success" not in fields else AppendResult
     if is_vote or (has_last and not has_prev and not is_append and "leader_id" not in shape):
         return RequestVote
     return AppendEntries if is_append or has_prev else Opaque
