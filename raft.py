@@ -768,7 +768,8 @@ class Leader:
         self.round += 1
 
     def send_entries(self, progress: Progress, max_size: int) -> None:
-        raft, prev_index = self.raft, self.prev_index(progress)
+        raft = self.raft
+        prev_index = self.prev_index(progress)
         request = AppendEntries(
             term=raft.term,
             prev_log_term=raft.log[prev_index].term,
@@ -886,9 +887,11 @@ class Leader:
 
     def serve_reads(self) -> None:
         unconfirmed, confirmed = self.unconfirmed_reads, self.confirmed_reads
-        confirmed_round, last_applied = self.confirmed_round(), self.raft.last_applied
+        confirmed_round = self.confirmed_round()
         while unconfirmed and unconfirmed[0].round <= confirmed_round:
             confirmed.append(unconfirmed.popleft())
+
+        last_applied = self.raft.last_applied
         time_slice = TimeSlice(self.raft.node)
         while confirmed and confirmed[0].read_index <= last_applied and time_slice.has_time_left():
             confirmed.popleft().serve()
@@ -939,7 +942,8 @@ TIME_SLICE = 0.01  # for applying entries, or for serving reads, in one turn
 ROUND_TRIPS_PER_TIMEOUT = 2
 HEARTBEATS_PER_TIMEOUT = 3
 UPDATES_PER_TIMEOUT = 40  # at most, to a follower whose reply is pending
-MAX_RAISE, DECAY = 4, 0.98  # factors: for one slow reply at most, and for each commit
+MAX_RAISE = 4  # one slow reply multiplies it by at most this
+DECAY = 0.98  # each commit multiplies it by this
 
 # In characters, like MESSAGE_SIZE
 SEND_WINDOW = 32_000  # a follower gets more data only while less than this is in flight to it
@@ -965,7 +969,8 @@ class ElectionTimer:
         self.reset()
 
     def reset(self) -> None:
-        self.reset_at, self.jitter = self.node.now(), self.node.random.uniform(1, 2)
+        self.reset_at = self.node.now()
+        self.jitter = self.node.random.uniform(1, 2)
 
     def has_expired(self) -> bool:
         return self.node.now() >= self.reset_at + self.jitter * self.timeout
@@ -1030,11 +1035,13 @@ class Pacer:
 
     def claim_message(self, leader: Leader, progress: Progress) -> Due:
         """Returns what is due, and records it as sent."""
-        due, log = self.due(leader, progress), self.raft.log
+        due = self.due(leader, progress)
         if due is not Due.NOTHING:
-            self.sent_at, self.sent_round = self.node.now(), leader.round
+            self.sent_at = self.node.now()
+            self.sent_round = leader.round
             self.sent_timeout = self.raft.timer.timeout
         if due is Due.DATA:
+            log = self.raft.log
             entries = log.after(leader.prev_index(progress), MESSAGE_SIZE)
             size = MESSAGE_OVERHEAD + sum(len(entry.command) for entry in entries)
             # A chunk fills the window, because only its reply says which one to send next.
@@ -1043,11 +1050,13 @@ class Pacer:
         return due
 
     def due(self, leader: Leader, progress: Progress) -> Due:
-        pause, timeout = self.node.now() - self.sent_at, self.raft.timer.timeout
+        timeout = self.raft.timer.timeout
+        pause = self.node.now() - self.sent_at
         # If the timeout has been raised since the last message, the follower still has the old one.
         is_heartbeat_due = pause >= min(timeout, self.sent_timeout) / HEARTBEATS_PER_TIMEOUT
-        reads, last_index = leader.unconfirmed_reads, self.raft.log.last_index
+        reads = leader.unconfirmed_reads
         has_new_read = bool(reads) and reads[-1].round > self.sent_round
+        last_index = self.raft.log.last_index
 
         is_ready = not self.in_flight
         if is_ready:
@@ -1078,11 +1087,13 @@ class Pacer:
         The leader calls this in each turn. A gap between two turns counts as one round trip at
         most: if it is longer, the leader itself has stalled, and a reply may still be unread.
         """
-        previous, self.counted_at = self.counted_at, self.node.now()
-        self.silence += min(
-            self.counted_at - previous, self.raft.timer.timeout / ROUND_TRIPS_PER_TIMEOUT
-        )
-        was_absent, self.is_absent = self.is_absent, self.silence >= MAX_TIMEOUT
+        now = self.node.now()
+        round_trip = self.raft.timer.timeout / ROUND_TRIPS_PER_TIMEOUT
+        self.silence += min(now - self.counted_at, round_trip)
+        self.counted_at = now
+
+        was_absent = self.is_absent
+        self.is_absent = self.silence >= MAX_TIMEOUT
         if self.is_absent and not was_absent:
             self.raft.note(
                 f"{peer} has acknowledged nothing for {MAX_TIMEOUT:g} s; "
@@ -1231,13 +1242,16 @@ class Snapshotter:
         return None
 
     def take(self) -> Iterator[None]:
-        raft, index = self.raft, self.raft.last_applied
-        last, chunks = Position(raft.log[index].term, index), list[str]()
+        raft = self.raft
+        last = Position(raft.log[raft.last_applied].term, raft.last_applied)
         self.applied_size = 0
+
+        chunks: list[str] = []
         for chunk in raft.state_machine.snapshot():
             raft.storage.add_chunk(len(chunks), chunk)
             chunks.append(chunk)
             yield
+
         self.snapshot_size = sum(map(len, chunks))
         self.earlier_indexes.append(raft.log.snapshot.last.log_index)
         raft.log.compact(Snapshot(last, tuple(chunks)), base=self.discardable_index())
@@ -1252,13 +1266,19 @@ class Snapshotter:
         So a follower that is slightly behind needs no snapshot, and one that is being sent a
         snapshot can continue with the entries after it.
         """
-        raft, index = self.raft, self.earlier_indexes[-1]
+        raft = self.raft
+        oldest, previous = self.earlier_indexes[0], self.earlier_indexes[-1]
         followers = raft.role.progress.values() if isinstance(raft.role, Leader) else ()
+
+        index = previous
         for progress in followers:
-            if progress.pacer.is_responsive():
-                sending = progress.transfer and progress.transfer.snapshot
-                index = min(index, sending.last.log_index if sending else progress.match_index)
-        return max(index, self.earlier_indexes[0], raft.log.base)
+            if not progress.pacer.is_responsive():
+                continue
+            if progress.transfer:
+                index = min(index, progress.transfer.snapshot.last.log_index)
+            else:
+                index = min(index, progress.match_index)
+        return max(index, oldest, raft.log.base)
 
     def accept_chunk(self, request: InstallSnapshot) -> Body:
         """Collects the leader's snapshot, unless the log already has its entries (figure 13)."""
@@ -1285,7 +1305,8 @@ class Snapshotter:
 
     def restore(self, snapshot: Snapshot) -> Iterator[None]:
         yield from self.raft.state_machine.restore(snapshot.chunks)
-        self.applied_size, self.snapshot_size = 0, sum(map(len, snapshot.chunks))
+        self.applied_size = 0
+        self.snapshot_size = sum(map(len, snapshot.chunks))
         self.raft.on_snapshot_restored(snapshot)
 
 
@@ -1354,10 +1375,13 @@ class ReplicatedServer(Server):
     # From a client to the leader
 
     def client_req(self, msg: Message) -> None:
-        raft, request = self.raft, parse_request(msg)
+        request = parse_request(msg)
         if request.op["msg_id"] is None:
             raise RPCError.malformed_request("a request needs a msg_id")
-        if not self.node.other_node_ids and raft and isinstance(raft.role, Leader):
+
+        raft = self.raft
+        is_alone = not self.node.other_node_ids
+        if is_alone and raft and isinstance(raft.role, Leader):
             self.serve_alone(raft, raft.role, request)
         else:
             self.forwarder.add(request)
@@ -1399,13 +1423,7 @@ class ReplicatedServer(Server):
     ) -> None:
         """Gives this node's leader the commands, and the reads as pairs of client and operation."""
         if leader.backlog() >= MAX_BACKLOG:
-            # The error is indefinite, because an earlier leader may have logged a copy.
-            error = RPCError.timeout(
-                "too many requests are waiting at the leader; retry later, or at another node"
-            )
-            requests = (each for text in commands for each in Command(*json.loads(text)).requests)
-            for client, op in [*reads, *((client, op) for client, op, _digest in requests)]:
-                self.reply(client, op, error.to_json())
+            self.reply_overloaded(commands, reads)
             return
         for command in commands:
             leader.propose(command)
@@ -1414,6 +1432,17 @@ class ReplicatedServer(Server):
                 leader.read(partial(self.serve_read, client, op))
             else:
                 leader.read_for_follower(partial(self.serve_read, client, op), follower_term)
+
+    def reply_overloaded(self, commands: list[str], reads: list[tuple[str, Body]]) -> None:
+        # The error is indefinite, because an earlier leader may have logged a copy.
+        error = RPCError.timeout(
+            "too many requests are waiting at the leader; retry later, or at another node"
+        )
+        for client, op in reads:
+            self.reply(client, op, error.to_json())
+        for command in commands:
+            for client, op, _digest in Command(*json.loads(command)).requests:
+                self.reply(client, op, error.to_json())
 
     def serve_read(self, client: str, op: Body) -> None:
         self.reply(client, op, self.apply(op))
@@ -1433,7 +1462,8 @@ class ReplicatedServer(Server):
         should_reply = isinstance(role, Leader) and index > role.no_op_index
         checked_index, requests = Command(*json.loads(command))
         for client, op, digest in requests:
-            if not (res := self.sessions.reply_if_copy(digest, checked_index)):
+            res = self.sessions.reply_if_copy(digest, checked_index)
+            if not res:
                 try:
                     res = self.apply(op)
                 except RPCError as error:
@@ -1456,7 +1486,8 @@ class ReplicatedServer(Server):
         )
 
     def restore(self, chunks: Iterable[str]) -> Iterator[None]:
-        sessions, items = Sessions(), TrieBuilder()
+        sessions = Sessions()
+        items = TrieBuilder()
         for chunk in chunks:
             match json.loads(chunk):
                 case {"evicted_index": index}:
@@ -1468,7 +1499,8 @@ class ReplicatedServer(Server):
                     items.update(pairs)
             yield
         with self.lock:
-            self.state_machine, self.sessions = Map(items.build()), sessions
+            self.state_machine = Map(items.build())
+            self.sessions = sessions
 
 
 def require_peer(node: Node, msg: Message) -> None:
@@ -1522,18 +1554,25 @@ class Forwarder:
 
     def forward_requests(self, raft: Raft) -> None:
         """Forwards the waiting requests. A new leader also gets those that may have been lost."""
-        # Until the snapshot is restored, every write would look too old to `Sessions`.
-        leader = raft.role.leader if raft.last_applied >= raft.log.base else None
+        leader = raft.role.leader
         if leader is None:
             return
+        if raft.last_applied < raft.log.base:
+            return  # until the snapshot is restored, every write would look too old to `Sessions`
+
         # A leader whose heartbeats were only late gets no copies, which would add to its load.
         is_new_leader = self.destination != (raft.term, leader)
         self.destination = raft.term, leader
-        batches = [*map(self.without_applied_command, self.forwarded)] if is_new_leader else []
+        batches: list[Batch] = []
+        if is_new_leader:
+            batches = [self.without_applied_command(batch) for batch in self.forwarded]
+
         time_slice = TimeSlice(self.node)
         while self.waiting and time_slice.has_time_left():
-            batches.append(self.take_batch(checked_index=raft.last_applied))
-            self.forwarded.append(batches[-1])
+            batch = self.take_batch(checked_index=raft.last_applied)
+            batches.append(batch)
+            self.forwarded.append(batch)
+
         commands = [batch.command for batch in batches if batch.command]
         reads = [read for batch in batches for read in batch.reads]
         if not (commands or reads):
@@ -1548,7 +1587,8 @@ class Forwarder:
         """Takes some waiting requests. A retry whose reply this node has gets that reply now."""
         reads, writes, size = [], [], 0
         while self.waiting and size < BATCH_SIZE:
-            _, (client, op, digest, request_size) = self.waiting.popleft()
+            _arrived_at, request = self.waiting.popleft()
+            client, op, digest, request_size = request
             if digest is None:
                 reads.append((client, op))
             elif res := self.server.sessions.cached_reply(digest):
@@ -1557,8 +1597,10 @@ class Forwarder:
                 writes.append((client, op, digest))
             # A short transaction can take long, and have a long reply, so it ends the batch.
             size += BATCH_SIZE if op["type"] == "txn" else request_size
+
         command = encode(Command(checked_index, writes)) if writes else None
-        return Batch(self.node.now(), reads, command, [digest for _, _, digest in writes])
+        digests = [digest for _client, _op, digest in writes]
+        return Batch(self.node.now(), reads, command, digests)
 
     def without_applied_command(self, batch: Batch) -> Batch:
         is_applied = all(digest in self.server.sessions.replies for digest in batch.digests)
@@ -1604,7 +1646,11 @@ class Sessions:
         self.evicted_index = evicted_index  # of the last reply that was evicted
 
     def cached_reply(self, digest: str) -> Body | None:
-        return json.loads(self.replies[digest][1]) if digest in self.replies else None
+        if digest not in self.replies:
+            return None
+        _index, text = self.replies[digest]
+        reply: Body = json.loads(text)
+        return reply
 
     def reply_if_copy(self, digest: str, checked_index: int) -> Body | None:
         """Returns the reply for a request that may have been applied before; None if it is new."""
@@ -1621,8 +1667,9 @@ class Sessions:
         self.replies[digest] = index, reply
         self.size += REPLY_OVERHEAD + len(reply)
         while self.size > SESSION_WINDOW:
-            _digest, (self.evicted_index, oldest) = self.replies.popitem(last=False)
-            self.size -= REPLY_OVERHEAD + len(oldest)
+            _digest, (oldest_index, oldest_reply) = self.replies.popitem(last=False)
+            self.evicted_index = oldest_index
+            self.size -= REPLY_OVERHEAD + len(oldest_reply)
 
 
 # ==================================================================================================
@@ -1655,8 +1702,10 @@ class RecordFile:
     """
 
     def __init__(self, path: Path, mode: str) -> None:
-        self.path, self.file = path, open_locked(path, mode)
-        self.length, self.crc = len(self.length_line(0)), 0  # after the last record
+        self.path = path
+        self.file = open_locked(path, mode)
+        self.length = len(self.length_line(0))  # where the last record ends
+        self.crc = 0  # of all records so far
         self.stated_length = self.length  # what the first line said when the file was read
 
     @staticmethod
@@ -1671,14 +1720,17 @@ class RecordFile:
         if not (digits.isdigit() and line == self.length_line(int(digits))):
             raise DamageError("its first line has a wrong checksum")
         self.stated_length = int(digits)
+
         for line in self.file:
             text = line[9:-1]
             crc = crc32(text, self.crc)
             # The CRC starts at 0, so a copy of the length line would pass for the first record.
             if line != b"%08x %s\n" % (crc, text) or not text.startswith(b"{"):
                 break
-            self.length, self.crc = self.length + len(line), crc
+            self.length += len(line)
+            self.crc = crc
             yield json.loads(text)
+
         if self.length < self.stated_length:
             raise DamageError(f"only {self.length:,} of {self.stated_length:,} bytes are intact")
 
@@ -1690,7 +1742,8 @@ class RecordFile:
         """
         os.ftruncate(self.file.fileno(), self.length)
         self.file.seek(self.stated_length)
-        self.write(self.file.read(self.length - self.stated_length), self.stated_length)
+        unsettled = self.file.read(self.length - self.stated_length)
+        self.write(unsettled, self.stated_length)
         self.sync()
 
     def append(self, record: Body) -> None:
@@ -1704,13 +1757,17 @@ class RecordFile:
     def sync(self) -> None:
         sync(self.file.fileno())
         self.write(self.length_line(self.length), 0)
-        if not (self.path.exists() and samestat(os.stat(self.path), os.fstat(self.file.fileno()))):
+        if not self.is_at_its_path():
             raise OSError("it was removed or replaced while the node was running")
+
+    def is_at_its_path(self) -> bool:
+        return self.path.exists() and samestat(os.stat(self.path), os.fstat(self.file.fileno()))
 
     def write(self, data: bytes, offset: int) -> None:
         while data:  # on a full disk, a write may be partial
             written = os.pwrite(self.file.fileno(), data, offset)
-            data, offset = data[written:], offset + written
+            data = data[written:]
+            offset += written
 
     def has_wrong_size(self) -> bool:
         return os.fstat(self.file.fileno()).st_size != self.length
@@ -1756,7 +1813,8 @@ class FileStorage(Storage):
             state, log = self.parse(file.read())
             file.settle_last_record()
             sync_folder(self.path.parent)  # the last process may have been killed after a rename
-        self.file, self.saved_state, self.saved_snapshot = file, state, log.snapshot
+        self.file = file
+        self.saved_state, self.saved_snapshot = state, log.snapshot
         return state, log
 
     def lock(self) -> None:
@@ -1774,7 +1832,9 @@ class FileStorage(Storage):
         return self.path.name in os.listdir(self.path.parent)
 
     def parse(self, records: Iterable[Body]) -> tuple[HardState, Log]:
-        state, log, chunks = None, Log(), []
+        state: HardState | None = None
+        log = Log()
+        chunks: list[str] = []
         for record in records:
             match record:
                 case {"format": _}:
@@ -1792,7 +1852,8 @@ class FileStorage(Storage):
         return state, log
 
     def check_header(self, header: Body) -> None:
-        if header | {"node": self.header["node"]} != self.header:
+        with_own_id = header | {"node": self.header["node"]}
+        if with_own_id != self.header:
             raise SystemExit(
                 f"{self.path} was written for {encode(header)}, not for {encode(self.header)}. "
                 'Run the same version and nodes, or see "After a wrong start" in tests/LIMITS.md.'
@@ -1833,10 +1894,12 @@ class FileStorage(Storage):
         file = self.new_file or self.create_new_file()  # the initial snapshot has no chunks
         file.append({"snapshot": log.snapshot.last})
         file.append(self.changes(state, log, after=log.snapshot.last.log_index))
+
         if self.file is None and self.exists():
             self.set_damaged_file_aside()
         file.rename(self.path)
         sync_folder(self.path.parent)
+
         if self.file:
             self.node.in_background(self.file.close)  # frees its blocks, which can take long
         self.file, self.new_file = file, None
@@ -1861,7 +1924,8 @@ class FileStorage(Storage):
 
 def check_file_name(name: str) -> None:
     """Raises error 12 unless the name, with a suffix, can be that of a file in the folder."""
-    if "/" in name or name in (".", "..") or not name.isprintable() or len(name.encode()) > 240:
+    is_path = "/" in name or name in (".", "..")
+    if is_path or not name.isprintable() or len(name.encode()) > 240:
         text = "with --data-dir, node_id must be a plain file name of at most 240 bytes"
         raise RPCError.malformed_request(f"{text}, not {shorten(repr(name))}")
 
@@ -1869,7 +1933,8 @@ def check_file_name(name: str) -> None:
 def open_locked(path: Path, mode: str) -> IO[bytes]:
     """Opens and locks a file, which only readers may share. Raises BlockingIOError if in use."""
     file = open(path, mode)  # noqa: SIM115
-    fcntl.flock(file, (fcntl.LOCK_SH if mode == "rb" else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+    kind = fcntl.LOCK_SH if mode == "rb" else fcntl.LOCK_EX
+    fcntl.flock(file, kind | fcntl.LOCK_NB)
     return file
 
 
@@ -1955,7 +2020,8 @@ class Recovery:
 
     def on_reply(self, replies: dict[str, Status], msg: Message) -> None:
         if replies is self.replies and msg["body"]["type"] != "error":  # else its round is over
-            status = replies[msg["src"]] = from_body(Status, msg["body"])
+            status = from_body(Status, msg["body"])
+            replies[msg["src"]] = status
             self.highest_term = max(self.highest_term, status.term)
             if len(replies) == len(self.node.other_node_ids):
                 self.end_round()
@@ -2018,6 +2084,7 @@ class Startup:
             self.node.log("state is in memory only; read tests/LIMITS.md before adding --data-dir")
             self.recover()
             return
+
         storage = self.storage = FileStorage(self.node, self.folder)
         try:
             stored = storage.load()
@@ -2028,6 +2095,7 @@ class Startup:
         if not stored:
             self.recover()
             return
+
         raft = self.server.start(storage, *stored)
         if not self.node.other_node_ids:
             raft.become_pre_candidate()  # a node that is alone has no leader to wait for
@@ -2057,11 +2125,12 @@ class Startup:
     def on_recovered(self, state: HardState) -> None:
         self.recovery, self.is_damaged = None, False
         raft = self.server.start(self.storage, state, Log())
-        if state != HardState():
+        is_new_cluster = state == HardState()
+        if not is_new_cluster:
             raft.note("follower, rejoined with an empty log")
         if raft.has_caught_up():  # otherwise `Raft.end_turn` logs it, once the entries have arrived
             raft.note("has caught up, since the cluster has no entries yet")
-        if state == HardState() and self.node.node_id == self.node.node_ids[0]:
+        if is_new_cluster and self.node.node_id == self.node.node_ids[0]:
             raft.become_pre_candidate()  # a new cluster has no leader to wait for
 
     def on_probe(self, msg: Message) -> None:
@@ -2099,8 +2168,9 @@ def restore_cluster(source: Path, folder: Path) -> None:
     for storage in storages:  # lock all first: a node may be running there, without a file yet
         with storage.exit_on_error():
             folder.mkdir(parents=True, exist_ok=True)
-            if old := [it for it in os.listdir(folder) if it.endswith((".raft", ".raft.new"))]:
-                raise SystemExit(f"{folder / old[0]} exists. Restore into a new, empty folder.")
+            for name in os.listdir(folder):
+                if name.endswith((".raft", ".raft.new")):
+                    raise SystemExit(f"{folder / name} exists. Restore into a new, empty folder.")
             storage.lock()
     for storage in storages:
         for number, chunk in enumerate(log.snapshot.chunks):
@@ -2145,25 +2215,32 @@ def transact(state: Map, txn: list[Any]) -> tuple[Map, Body]:
 
     Returns the resulting Map and the reply. If that is an error, no operation has taken effect.
     """
-    map, results, size = state.map, [], 0
+    map = state.map
+    results = []
+    size = 0  # of what the transaction has read or will return
     for f, k, v in txn:
         if f == "r":
             v = map.get(k)
         elif f == "w":
             map |= {k: v}
-        elif isinstance(old := map.get(k), list | None):
-            map |= {k: [*(old or []), v]}
-            value_size = len(encode(map[k]))
-            size += value_size  # an append costs as much as a read of its list
+        else:
+            old = map.get(k)
+            if not isinstance(old, list | None):
+                key = shorten(encode(k))
+                text = f"cannot append to key {key}: its value {brief(old)} is not a list"
+                return state, RPCError.malformed_request(text).to_json()
+
+            new = [v] if old is None else [*old, v]
+            value_size = len(encode(new))
             if value_size > MAX_VALUE_SIZE:
                 text = f"the list at key {shorten(encode(k))} would exceed {MAX_VALUE_SIZE:,} bytes"
                 return state, RPCError.abort(text).to_json()
-        else:
-            key, value = shorten(encode(k)), brief(old)
-            text = f"cannot append to key {key}: its value {value} is not a list"
-            return state, RPCError.malformed_request(text).to_json()
-        results.append([f, k, v])
-        size += len(encode(results[-1])) + 1
+            map |= {k: new}
+            size += value_size  # an append costs as much as a read of its list
+
+        result = [f, k, v]
+        results.append(result)
+        size += len(encode(result)) + 1  # with its comma
         if size > MAX_REPLY_SIZE:
             text = f"the transaction reads or returns over {MAX_REPLY_SIZE:,} bytes; split it"
             return state, RPCError.abort(text).to_json()
@@ -2193,7 +2270,12 @@ def brief(value: Any) -> str:
     return shorten(value if type(value) is str else encode(value))
 
 
-TrieNode = Any  # a leaf (a dict of up to 64 items), or a branch (a list of 32 nodes)
+HASH_BITS = 64
+BITS_PER_LEVEL = 5
+BRANCH_WIDTH = 2**BITS_PER_LEVEL
+MAX_LEAF_ITEMS = 64  # a larger leaf is split, unless its path has used up the hash
+
+TrieNode = Any  # a leaf (a dict of items), or a branch (a list of BRANCH_WIDTH nodes)
 
 
 class Trie(Mapping[Any, Any]):
@@ -2236,15 +2318,20 @@ class Trie(Mapping[Any, Any]):
         """Yields the keys with their values, in an order that differs between processes."""
         nodes = [self.root]
         while nodes:
-            if type(node := nodes.pop()) is list:
+            node = nodes.pop()
+            if type(node) is list:
                 nodes += node
             else:
-                yield from ((k[0] if type(k) is tuple else k, v) for k, v in node.items())
+                for stored_key, value in node.items():
+                    key = stored_key[0] if type(stored_key) is tuple else stored_key
+                    yield key, value
 
     def leaf(self, key: Any) -> TrieNode:
-        node, bits = self.root, hash(key)
+        node = self.root
+        bits = hash(key)
         while type(node) is list:
-            node, bits = node[bits % 32], bits >> 5
+            node = node[bits % BRANCH_WIDTH]
+            bits >>= BITS_PER_LEVEL
         return node
 
 
@@ -2266,18 +2353,31 @@ def trie_insert(root: TrieNode, key: Any, value: Any, in_place: bool = False) ->
     """Returns the root of a trie with this item. Only `TrieBuilder` may pass `in_place`."""
     key = (key,) if type(key) is bool else key
     top = [root]  # lets the root be replaced like any other node
-    parent, slot, shift = top, 0, 0
+    parent, slot = top, 0
+    shift = 0  # how many bits of the hash the path has used
     while True:
-        node = parent[slot] = parent[slot] if in_place else parent[slot].copy()
+        if not in_place:
+            parent[slot] = parent[slot].copy()
+        node = parent[slot]
         if type(node) is dict:
             break
-        parent, slot, shift = node, (hash(key) >> shift) % 32, shift + 5
+        parent = node
+        slot = (hash(key) >> shift) % BRANCH_WIDTH
+        shift += BITS_PER_LEVEL
+
     node[key] = value
-    if len(node) > 64 and shift < 64:  # split the leaf, unless the hash has no more bits
-        branch = parent[slot] = [dict[Any, Any]() for _ in range(32)]
-        for k, v in node.items():
-            branch[(hash(k) >> shift) % 32][k] = v
+    if len(node) > MAX_LEAF_ITEMS and shift < HASH_BITS:
+        parent[slot] = split_leaf(node, shift)
     return top[0]
+
+
+def split_leaf(leaf: TrieNode, shift: int) -> TrieNode:
+    """Returns a branch with the items of a leaf whose path has used `shift` bits of the hash."""
+    branch: list[TrieNode] = [{} for _ in range(BRANCH_WIDTH)]
+    for key, value in leaf.items():
+        slot = (hash(key) >> shift) % BRANCH_WIDTH
+        branch[slot][key] = value
+    return branch
 
 
 # Validation of requests
@@ -2297,7 +2397,26 @@ class Request(NamedTuple):
 
 def parse_request(msg: Message) -> Request:
     """Raises error 12 if a request is malformed. Applying any other request cannot raise."""
-    client, body = msg["src"], msg["body"]
+    client = msg["src"]
+    op = parse_op(msg["body"])
+
+    if op["type"] == "read":  # the most common request; a single string is much quicker to encode
+        size = len(encode(f"{client}{op['key']}"))
+        digest = None
+    else:
+        text = encode_sorted([client, op]).encode()
+        size = len(text)
+        only_reads = op["type"] == "txn" and all(f == "r" for f, _, _ in op["txn"])
+        digest = None if only_reads else blake2b(text, digest_size=12).hexdigest()
+
+    if size > MAX_REQUEST_SIZE:
+        problem = f"the request has {size:,} bytes; the limit is {MAX_REQUEST_SIZE:,}"
+        raise RPCError.malformed_request(problem)
+    return Request(client, op, digest, size)
+
+
+def parse_op(body: Body) -> Body:
+    """Returns a request's type, msg_id and FIELDS. Raises error 12 for a missing or bad field."""
     op = {"type": body["type"], "msg_id": body.get("msg_id")}
     for name in FIELDS[body["type"]]:
         if name not in body:
@@ -2305,31 +2424,27 @@ def parse_request(msg: Message) -> Request:
         op[name] = body[name]
         if type(op[name]) in CONTAINERS:
             check_extent(name, op[name])  # first, since the later steps recurse
+
     if op["type"] == "txn":
         check_txn(op["txn"])
     else:
         check_key(op.get("key"))  # an operation need not have one
-    if op["type"] == "read":  # the most common request; a single string is much quicker to encode
-        digest, size = None, len(encode(f"{client}{op['key']}"))
-    else:
-        text = encode_sorted([client, op]).encode()
-        only_reads = op["type"] == "txn" and all(f == "r" for f, _, _ in op["txn"])
-        digest, size = None if only_reads else blake2b(text, digest_size=12).hexdigest(), len(text)
-    if size > MAX_REQUEST_SIZE:
-        problem = f"the request has {size:,} bytes; the limit is {MAX_REQUEST_SIZE:,}"
-        raise RPCError.malformed_request(problem)
-    return Request(client, op, digest, size)
+    return op
 
 
 def check_extent(name: str, value: Any) -> None:
     """Rejects a list or an object that is too deep or too large, without reading all of it."""
-    level, items = [value], 0
+    level = [value]  # the lists and objects at one depth
+    items = 0
     for _ in range(MAX_NESTING):
         items += sum(map(len, level))
         if items > MAX_REQUEST_SIZE:
             raise RPCError.malformed_request(f"'{name}' has over {MAX_REQUEST_SIZE:,} bytes")
-        parts = chain.from_iterable(each.values() if type(each) is dict else each for each in level)
-        if not (level := [part for part in parts if type(part) in CONTAINERS]):
+        children: list[Any] = []
+        for container in level:
+            children += container.values() if type(container) is dict else container
+        level = [child for child in children if type(child) in CONTAINERS]
+        if not level:
             return
     raise RPCError.malformed_request(f"'{name}' is nested over {MAX_NESTING} levels deep")
 
@@ -2386,7 +2501,7 @@ def data_folder(text: str) -> Path:
     return path.absolute()
 
 
-def main() -> None:
+def argument_parser() -> ArgumentParser:
     parser = ArgumentParser(description="Runs one node of the key-value store. See README.md.")
     add = parser.add_argument
     add(
@@ -2402,8 +2517,14 @@ def main() -> None:
     )
     add("--in-memory", action="store_true", help="write no files, even if a folder is given")
     add("--restore", metavar="FILE", action="append", help="restore a cluster into DIR, and exit")
+    return parser
+
+
+def main() -> None:
+    parser = argument_parser()
     args = parser.parse_args()
     configure_gc()
+
     if args.restore:
         if len(args.restore) > 1 or not args.data_dir or args.in_memory or args.unreplicated:
             parser.error("to restore, pass one --restore FILE, --data-dir NEW, and no other option")
