@@ -187,7 +187,10 @@ class Node:
         def on_reply(reply: Message) -> None:
             timer.cancel()
             is_error = reply["body"].get("type") == "error"
-            (on_error if on_error and is_error else callback)(reply)
+            if is_error and on_error:
+                on_error(reply)
+            else:
+                callback(reply)
 
         def give_up() -> None:
             del self._callbacks[dest, msg_id]
@@ -220,20 +223,14 @@ class Node:
 
     def main(self) -> None:
         """Handles messages until stdin closes. From now on, print() writes to stderr."""
-        sys.stdout.flush()
-        if sys.stderr is None:  # it is closed, and the next file would take its descriptor
-            sys.stderr = open(os.devnull, "w")  # noqa: SIM115
-        self._stdout = os.dup(1)
-        for descriptor in 0, self._stdout:  # the parent process may have made them non-blocking
-            os.set_blocking(descriptor, True)
-        os.dup2(2, 1)  # loggers and child processes write to stderr too
-        sys.stdout = sys.stderr
+        self._set_up_streams()
         self.on_init(lambda: self._start_thread(self._run_timers))
         if os.isatty(0):
             self.log(
                 "waiting for an init message on stdin; for a single node, paste this: "
                 '{"src":"c1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}'
             )
+
         unread = bytearray()
         with suppress(KeyboardInterrupt):
             while chunk := self._read():
@@ -287,6 +284,17 @@ class Node:
 
     # Messages
 
+    def _set_up_streams(self) -> None:
+        """Reserves the real stdout for messages, and sends all other output to stderr."""
+        sys.stdout.flush()
+        if sys.stderr is None:  # it is closed, and the next file would take its descriptor
+            sys.stderr = open(os.devnull, "w")  # noqa: SIM115
+        self._stdout = os.dup(1)
+        for descriptor in 0, self._stdout:  # the parent process may have made them non-blocking
+            os.set_blocking(descriptor, True)
+        os.dup2(2, 1)  # loggers and child processes write to stderr too
+        sys.stdout = sys.stderr
+
     def _format(self, dest: str, body: Body) -> bytes:
         if not self.node_id:
             raise RuntimeError("a node cannot send before init: it has no id yet")
@@ -317,12 +325,14 @@ class Node:
         elif in_reply_to is None:
             self._serve(self._dispatch, msg)
         elif type(in_reply_to) is int and (msg["src"], in_reply_to) in self._callbacks:
-            self._call_logging_errors(self._callbacks.pop((msg["src"], in_reply_to)), msg)
+            callback = self._callbacks.pop((msg["src"], in_reply_to))
+            self._call_logging_errors(callback, msg)
         if len(self._outbox) > MAX_TURN_OUTPUT:  # small requests can have very large replies
             self._turn(lambda: None)
 
     def _dispatch(self, msg: Message) -> object:
-        kind, msg_id = msg["body"].get("type"), msg["body"].get("msg_id", 0)
+        kind = msg["body"].get("type")
+        msg_id = msg["body"].get("msg_id", 0)
         if type(kind) is not str or type(msg_id) is not int:
             raise RPCError.malformed_request("type must be a string and msg_id an integer")
         if kind not in self._handlers:
@@ -332,7 +342,8 @@ class Node:
     def _serve(self, handler: Handler, msg: Message) -> None:
         """Calls a request's handler, and turns an exception into an error reply."""
         try:
-            if isinstance(handler(msg), dict):
+            result = handler(msg)
+            if isinstance(result, dict):
                 kind = msg["body"]["type"]
                 self.log(f"the handler of {kind!r} returned a dict; send it with node.reply")
         except RPCError as error:
@@ -366,6 +377,7 @@ class Node:
             raise RPCError.malformed_request(f"node_ids repeats a name: {shorten(repr(node_ids))}")
         if self._early is None and (node_id, node_ids) != (self.node_id, self.node_ids):
             raise RPCError.malformed_request(f"this is {self.node_id} of {self.node_ids} already")
+
         self.node_id, self.node_ids = node_id, node_ids
         self.other_node_ids = [other for other in node_ids if other != node_id]
         while self._init_handlers:
@@ -373,7 +385,9 @@ class Node:
             self._init_handlers.popleft()
         self._unanswered_inits.append(msg)
         self._answer_inits()
-        early, self._early = self._early or (), None
+
+        early = self._early or ()
+        self._early = None
         for message in early:
             self._handle(message)
 
@@ -389,16 +403,20 @@ class Node:
         A call within a turn ends that turn early. What the caller does next is a new one.
         """
         with self.lock:
-            outer_thread, self._turn_thread = self._turn_thread, threading.get_ident()
+            outer_thread = self._turn_thread
+            self._turn_thread = threading.get_ident()
             try:
                 while self._deferred:
-                    self._deferred.popleft()()
+                    deferred_call = self._deferred.popleft()
+                    deferred_call()
                 action(*args)
                 for handler in self._drained_handlers:
                     handler()
                 self._answer_inits()
+
                 self._write(bytes(self._outbox))
                 self._outbox.clear()
+
                 if self._is_turn_requested:
                     self._is_turn_requested = False
                     self._requested_turn.cancel()
@@ -434,15 +452,19 @@ class Node:
 
     def _run_timers(self) -> None:
         while True:
-            if (delay := self._next_turn_at() - self.now()) <= 0:
+            delay = self._next_turn_at() - self.now()
+            if delay <= 0:
                 self._turn(self._run_due_timers)
             elif self._wakeup.wait(min(delay, threading.TIMEOUT_MAX)):
                 self._wakeup.clear()
 
     def _run_due_timers(self) -> None:
-        now, due = self.now(), []
+        now = self.now()
+        due = []
         while self._timers and self._timers[0][0] <= now:
-            due.append(heappop(self._timers)[-1])
+            _deadline, _id, timer = heappop(self._timers)
+            due.append(timer)
+
         for timer in due:
             if timer.action:
                 self._call_logging_errors(timer.action)
@@ -455,7 +477,8 @@ class Node:
     def _write(self, data: bytes) -> None:
         with suppress(BrokenPipeError):  # stdin is about to close too
             while data:
-                data = data[os.write(self._stdout, data) :]
+                written = os.write(self._stdout, data)
+                data = data[written:]
 
     def _make_queue(self) -> SimpleQueue[Message]:
         return SimpleQueue()
@@ -509,7 +532,8 @@ def shorten(text: str, limit: int = 100) -> str:
 
 def _parse_finite(text: str) -> float:
     """Rejects NaN and Infinity, which Python would parse but JSON cannot express."""
-    if not math.isfinite(number := float(text)):
+    number = float(text)
+    if not math.isfinite(number):
         raise ValueError(f"a number is out of range: {shorten(text, 20)}")
     return number
 
