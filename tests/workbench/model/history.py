@@ -7,9 +7,9 @@ as in jepsen.independent.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from workbench.model import edn
 from workbench.model.edn import Keyword
@@ -136,7 +136,8 @@ def shorten(text: str, length: int = MAX_EXCERPT_CHARS) -> str:
     if len(text) <= length:
         return text
     tail = (length - 1) // 3
-    return f"{text[: length - 1 - tail]}…{text[len(text) - tail :]}"
+    head = length - 1 - tail
+    return f"{text[:head]}…{text[len(text) - tail :]}"
 
 
 def show(value: Any, length: int = MAX_VALUE_CHARS) -> str:
@@ -159,7 +160,9 @@ def completed_operations(
         if op.type == "invoke":
             pending[op.process] = op
         elif isinstance(op.process, int):  # nemesis events have no invocation
-            invocation = pending.pop(op.process, op if op.f == "txn" else None)
+            invocation = pending.pop(op.process, None)
+            if invocation is None and op.f == "txn":
+                invocation = op
             if invocation is None or invocation.f != op.f:
                 raise HistoryError(
                     f"process {op.process} completes a {op.f} at index {op.index} without a "
@@ -175,13 +178,17 @@ def operations(ops: Iterable[Op], until: int = 0) -> list[Operation]:
     HistoryError for a completion without an invocation, or a cas whose value is not a pair.
     """
     events = client_events(ops)
-    completed = {each.invocation.index: each for each in completed_operations(events)}
-    result = [
-        completed.get(op.index) or Operation(op, Op(op.process, "info", op.f, None, until, 0))
-        for op in events
-        if op.index in completed or op.type == "invoke"
-    ]
-    for op in (operation.invocation for operation in result):
+    completed = {op.invocation.index: op for op in completed_operations(events)}
+    result = []
+    for event in events:
+        if event.index in completed:
+            result.append(completed[event.index])
+        elif event.type == "invoke":
+            completion = Op(event.process, "info", event.f, value=None, time=until, index=0)
+            result.append(Operation(event, completion))
+
+    for operation in result:
+        op = operation.invocation
         if op.f == "cas" and not _is_pair(op.value):
             raise HistoryError(
                 f"the value of the cas at index {op.index} must be [from to], not {show(op.value)}"
@@ -201,15 +208,17 @@ def by_key(ops: Iterable[Op]) -> dict[Any, list[Op]]:
     HistoryError if some reads have a key (`[key nil]`) but another invocation does not.
     """
     events = client_events(ops)
-    keyless = next((op for op in events if op.type == "invoke" and not has_key(op)), None)
+    invocations = [op for op in events if op.type == "invoke"]
+    keyless = next((op for op in invocations if not has_key(op)), None)
     if keyless:
-        if not any((op.type, op.f) == ("invoke", "read") and has_key(op) for op in events):
+        if not any(op.f == "read" and has_key(op) for op in invocations):
             return {None: events}
         form = "[key [from to]]" if keyless.f == "cas" else "[key value]"
         raise HistoryError(
             f"other operations have a key, but the {keyless.f} at index {keyless.index} has "
             f"{show(keyless.value)}, not {form}"
         )
+
     keys: dict[Any, list[Op]] = {}
     # A completion may omit the key, so remember the key of each process's latest invocation.
     key_of: dict[int | str, Any] = {}
@@ -218,7 +227,8 @@ def by_key(ops: Iterable[Op]) -> dict[Any, list[Op]]:
         if op.type == "invoke" or has_key(op):
             key, value = op.value
             key_of[op.process] = edn.identity(key)
-        keys.setdefault(key_of.get(op.process), []).append(replace(op, value=value))
+        events_of_key = keys.setdefault(key_of.get(op.process), [])
+        events_of_key.append(replace(op, value=value))
     return keys
 
 
@@ -250,22 +260,115 @@ def to_map(op: Op) -> dict[Keyword, Any]:
     return entries | (op.extras or {}) | error
 
 
-def fault_free_periods(events: Iterable[Op], start: int, end: int) -> list[range]:
-    """Returns the periods between `start` and `end` (ns) in which no fault was active."""
-    periods, active = list[range](), set[str]()
-    for op in (op for op in events if op.process == "nemesis"):
+# The nemesis's events
+
+NETWORK_FAULTS = ("partition", "loss", "duplicate")
+# Jepsen's names for kills and pauses, mapped to the start-X and stop-X form of all other faults.
+NEMESIS_ALIASES = {
+    "kill": "start-kill",
+    "start": "stop-kill",
+    "pause": "start-pause",
+    "resume": "stop-pause",
+}
+
+
+class FaultEvent(NamedTuple):
+    """An event of the nemesis, which records two when a fault starts, and two when it stops."""
+
+    fault: str  # such as "partition"
+    is_start: bool
+    time: int  # ns
+    value: Any
+
+    def node_changes(self) -> dict[str, str]:
+        """Maps each affected node to "killed", "started", "paused" or "resumed"."""
+        if not isinstance(self.value, dict):
+            return {}
+        return {
+            node: change.name
+            for node, change in self.value.items()
+            if isinstance(change, Keyword)  # skips the clock fault, whose values are rates
+        }
+
+
+class Fault(NamedTuple):
+    """One occurrence of a fault: the two events of its start, and when it stopped."""
+
+    request: FaultEvent  # what the nemesis chose to do, such as :majority
+    result: FaultEvent  # what that did, such as the links that it cut
+    end: int  # ns
+
+    @property
+    def name(self) -> str:
+        return self.request.fault
+
+    @property
+    def start(self) -> int:
+        return self.request.time
+
+
+class Partition(NamedTuple):
+    kind: str  # such as "majority"
+    grudge: Mapping[str, Collection[str]]  # for each node, the peers that it cannot hear
+    period: range  # ns
+
+
+def fault_events(events: Iterable[Op]) -> Iterator[FaultEvent]:
+    """Decodes the nemesis's events, and skips the clients'."""
+    for op in events:
+        if op.process == "nemesis":
+            action, _, fault = NEMESIS_ALIASES.get(op.f, op.f).partition("-")
+            yield FaultEvent(fault, is_start=action == "start", time=op.time, value=op.value)
+
+
+def faults(events: Iterable[Op], until: int) -> Iterator[Fault]:
+    """Yields the faults in the order in which they stop. One that never stops ends at `until`."""
+    active: dict[str, Fault] = {}
+    for event in fault_events(events):
+        name = event.fault
+        if event.is_start:
+            request = active[name].request if name in active else event
+            active[name] = Fault(request, result=event, end=until)
+        elif name in active:
+            fault = active.pop(name)
+            yield fault._replace(end=event.time)
+    yield from active.values()
+
+
+def partitions(events: Iterable[Op], until: int) -> Iterator[Partition]:
+    """Like `faults`, for the partitions in a run of the workbench."""
+    for fault in faults(events, until):
+        if fault.name == "partition":
+            kind: Keyword = fault.request.value
+            _isolated, grudge = fault.result.value
+            yield Partition(kind.name, grudge, range(fault.result.time, fault.end))
+
+
+def fault_free_periods(
+    events: Iterable[Op], start: int, end: int, ignored: Collection[str] = ()
+) -> list[range]:
+    """Returns the periods between `start` and `end` (ns) with no fault, except `ignored` ones."""
+    periods = []
+    active: set[str] = set()
+    since = start
+    for event in fault_events(events):
+        if event.fault in ignored:
+            continue
         if not active:
-            periods.append(range(start, min(op.time, end)))
-        action, _, fault = op.f.partition("-")
-        active = active | {fault} if action == "start" else active - {fault}
-        start = max(start, op.time)
-    return [*filter(None, periods if active else [*periods, range(start, end)])]
+            periods.append(range(since, min(event.time, end)))
+        if event.is_start:
+            active.add(event.fault)
+        else:
+            active.discard(event.fault)
+        since = max(since, event.time)
+
+    if not active:
+        periods.append(range(since, end))
+    return [period for period in periods if period]
 
 
 def node_faults(events: Iterable[Op]) -> Iterator[tuple[int, str, str]]:
     """Yields (time, node, change) each time the nemesis kills, starts, pauses or resumes a node."""
-    for op in events:
-        if op.process == "nemesis" and isinstance(op.value, dict):
-            for node, change in op.value.items():
-                if isinstance(change, Keyword):  # skips the clock fault, whose values are rates
-                    yield op.time, node, change.name
+    for event in fault_events(events):
+        for node, change in event.node_changes().items():
+            yield event.time, node, change
