@@ -21,6 +21,7 @@ from workbench.clock import MILLISECOND, SECOND
 from workbench.model.edn import Keyword, keyed
 from workbench.model.finding import Code, Finding
 from workbench.model.history import (
+    NETWORK_FAULTS,
     Op,
     Operation,
     client_events,
@@ -65,13 +66,17 @@ def qualify(verdict: Verdict, completions: Sequence[Op], lacks_final_reads: bool
     unknown verdict, whereas Maelstrom's checkers consider it valid.
     """
     if lacks_final_reads and verdict.valid is False:
-        findings = [each for each in verdict.findings if each.code not in NEEDS_FINAL_READS]
+        findings = [
+            finding for finding in verdict.findings if finding.code not in NEEDS_FINAL_READS
+        ]
         verdict = replace(verdict, findings=findings)
         if not verdict.reasons:
             return Verdict.of(None, {}, [reason("inconclusive", case="stopped-early")])
+
     if verdict.valid and not any(op.type == "ok" for op in completions):
         finding = reason("no-ok-operations")
-        if errors := Counter(show(op.error) for op in completions if op.error is not None):
+        errors = Counter(show(op.error) for op in completions if op.error is not None)
+        if errors:
             error, times = errors.most_common(1)[0]
             finding = finding.with_details(error=error, times=times, total=len(completions))
         results = {**verdict.results, VALID: UNKNOWN, Keyword("why"): [finding]}
@@ -86,7 +91,8 @@ def run_verdict(
 
     `may_all_fail` names the kinds of operation that are not required to succeed even once.
     """
-    events, options, metadata = client_events(record.history), record.options, record.metadata
+    options, metadata = record.options, record.metadata
+    events = client_events(record.history)
     parts: Results = {
         Keyword("timeline"): {VALID: True},
         Keyword("exceptions"): _exceptions(metadata),
@@ -99,6 +105,7 @@ def run_verdict(
         _tolerate_rejections(parts, events)
     if metadata.interruption:
         _mark_interrupted(parts, metadata.interruption, stopped_early)
+
     valid = combine_validity(part[VALID] for part in parts.values())
     parts[VALID] = UNKNOWN if valid is None else valid
     return Verdict(valid, parts, verdict.findings, verdict.files)
@@ -119,13 +126,17 @@ def outages(record: Record) -> Iterator[Finding]:
         return
     last: Op | None = None  # the latest completion of a served operation
     failed: list[Operation] = []
-    # Kafka's assign succeeds without contacting a node, and its crash fails without doing so.
-    for op in (each for each in operations(record.history) if each.f not in ("assign", "crash")):
+    for op in operations(record.history):
+        # Kafka's assign succeeds without contacting a node, and its crash fails without doing so.
+        if op.f in ("assign", "crash"):
+            continue
         if not is_served(op.completion):
             failed.append(op)
             continue
         yield from _outage(record, last, failed, end=op.start)
-        last, failed = op.completion if not last or op.end > last.time else last, []
+        failed = []
+        if not last or op.end > last.time:
+            last = op.completion
     if last:
         yield from _outage(record, last, failed, end=None)
 
@@ -135,25 +146,21 @@ def _outage(
 ) -> Iterator[Finding]:
     """Checks the time from the `last` served operation to `end` (ns), or to the end of the run.
 
-    A fault that can stop a cluster excuses any outage, and so does the time that a correct cluster
-    needs to recover. So only fault-free periods count, up to the start of the last failed
-    operation, and each is shortened by RECOVERY_DELAYS times --latency. They must reach one of the
-    pairs in MIN_FAULT_FREE, and MIN_OUTAGE_OPERATIONS of the failed operations must begin in them.
-    Duplicated messages are no excuse, and nor are network faults if there is only one node.
+    A fault that can stop a cluster excuses any outage. So only fault-free periods count, up to the
+    start of the last failed operation. They must be long enough for a correct cluster to recover,
+    and MIN_OUTAGE_OPERATIONS of the failed operations must begin in them.
     """
     if len(failed) < MIN_OUTAGE_OPERATIONS:
         return
-    since, starts = last.time if last else record.metadata.start, [op.start for op in failed]
-    harmless = ("duplicate", "loss", "partition") if record.options.node_count == 1 else "duplicate"
-    events = (op for op in record.history if not op.f.endswith(harmless))
+    since = last.time if last else record.metadata.start
     # If the cluster serves again, it may only have been idle until the first failure.
-    periods = fault_free_periods(events, since if end is None else starts[0], starts[-1])
-    allowance = RECOVERY_DELAYS * record.options.latency * MILLISECOND
-    lengths = [max(0, len(period) - allowance) for period in periods]
-    failures = sum(start in period for start in starts for period in periods)
-    if failures >= MIN_OUTAGE_OPERATIONS and any(
-        max(lengths) >= longest and sum(lengths) >= total for longest, total in MIN_FAULT_FREE
-    ):
+    counted_from = since if end is None else failed[0].start
+    # Duplicated messages are no excuse, and nor is any network fault if there is only one node.
+    harmless = NETWORK_FAULTS if record.options.node_count == 1 else ("duplicate",)
+    periods = fault_free_periods(record.history, counted_from, failed[-1].start, ignored=harmless)
+
+    failures = sum(op.start in period for op in failed for period in periods)
+    if failures >= MIN_OUTAGE_OPERATIONS and _suffice_to_recover(periods, record.options.latency):
         yield warning(
             "stopped-serving",
             last or failed[0].invocation,
@@ -165,6 +172,15 @@ def _outage(
             fault_free=sum(map(len, periods)),
             longest=max(map(len, periods)) if len(periods) > 1 else None,
         )
+
+
+def _suffice_to_recover(periods: Sequence[range], latency: float) -> bool:
+    """Whether these fault-free periods suffice for a correct cluster with this latency (ms)."""
+    allowance = RECOVERY_DELAYS * latency * MILLISECOND
+    lengths = [max(0, len(period) - allowance) for period in periods]
+    return any(
+        max(lengths) >= longest and sum(lengths) >= total for longest, total in MIN_FAULT_FREE
+    )
 
 
 def _tolerate_rejections(parts: Results, events: Sequence[Op]) -> None:
