@@ -21,7 +21,7 @@ The checker sees messages, not the nodes' state. To avoid false positives, it fo
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from typing import get_args
+from typing import NamedTuple, get_args
 
 from workbench.checkers.raft import progress
 from workbench.checkers.raft.elections import Elections, Knowledge, decreased_terms
@@ -51,38 +51,55 @@ def check(record: Record, checks_reads: bool = True) -> Iterator[Finding]:
     if not any(isinstance(message, AppendEntries | VoteResult) for message in messages):
         yield from progress.failed_elections(record, messages)  # requests alone violate nothing
         return
+
+    skipped = _skipped_checks(messages, ambiguities, checks_reads)
+    violations, checked = _check_safety(record, messages, skipped)
+    explanations = []
+    for finding in _check_whole_run(record, messages):
+        if finding.code in skipped:
+            continue
+        if finding.severity == "warning":
+            violations.append(finding)
+        else:
+            explanations.append(finding)
+
+    if violations:
+        yield min(violations, key=lambda finding: finding.time or 0)
+    elif checked:
+        yield _checked_note(record, messages, checked)
+    yield from ambiguities
+    yield from explanations
+
+
+def _skipped_checks(
+    messages: Sequence[Message], ambiguities: Sequence[Finding], checks_reads: bool
+) -> set[str]:
+    """Returns the codes of the checks that do not apply to this run."""
     skipped = {code for note in ambiguities for code in note.details["skipped"]}
     if not checks_reads:
         skipped.add("read-index")
     if not any(isinstance(message, AppendEntries) for message in messages):
         # The nodes may replicate by other means, so check only what their votes show.
-        skipped |= {*EVERYTHING} - SHOWN_BY_VOTES
-    violations, checked = _check_safety(record, messages, skipped)
-    others = [
-        each
-        for scan in (
-            decreased_terms,
-            progress.violations,
-            progress.failed_elections,
-            progress.long_wait,
-        )
-        for each in scan(record, messages)
-        if each.code not in skipped
-    ]
-    violations += [each for each in others if each.severity == "warning"]
-    # `Reads` finds only some unsafe reads, so it cannot vouch for a history that has an anomaly.
-    if any(each.events and each.is_safety for each in record.metadata.checker_findings):
-        checked = [code for code in checked if code != "read-index"]
-    if violations:
-        yield min(violations, key=lambda finding: finding.time or 0)
-    elif checked:
-        note = Finding("raft-checked", "note", details={"checked": checked})
-        if len(messages) < record.journal.count:
-            case = "too-large" if len(messages) in record.journal else "too-many"
-            note = note.with_details(case=case, until=messages[-1].time)
-        yield note
-    yield from ambiguities
-    yield from (each for each in others if each.severity != "warning")
+        skipped |= set(EVERYTHING) - SHOWN_BY_VOTES
+    return skipped
+
+
+def _check_whole_run(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
+    """Runs the checks that are not part of the replay in `_check_safety`."""
+    yield from decreased_terms(record, messages)
+    yield from progress.violations(record, messages)
+    yield from progress.failed_elections(record, messages)
+    yield from progress.long_wait(record, messages)
+
+
+def _checked_note(record: Record, messages: Sequence[Message], checked: list[str]) -> Finding:
+    """Lists the invariants that were checked, and says so if that covered only part of the run."""
+    note = Finding("raft-checked", "note", details={"checked": checked})
+    first_unchecked_id = len(messages)
+    if first_unchecked_id >= record.journal.count:
+        return note
+    case = "too-large" if first_unchecked_id in record.journal else "too-many"
+    return note.with_details(case=case, until=messages[-1].time)
 
 
 def _check_safety(
@@ -99,7 +116,7 @@ def _check_safety(
     commits = Commits(knowledge, elections, leader_logs, record.options.node_ids)
     reads = Reads(record.options.node_ids)
 
-    for message, is_arrival in _events(messages):
+    for _time, message, is_arrival in _events(messages):
         if is_arrival:
             # Update `knowledge` last: the other monitors need to see what the receiver knew before
             # this message arrived.
@@ -108,20 +125,35 @@ def _check_safety(
         else:
             # Each monitor may depend on the ones before it.
             knowledge.on_send(message)
-            monitors = elections, leader_logs, follower_logs, commits, reads
-            findings = [each for monitor in monitors for each in monitor.on_send(message)]
-            if findings := [each for each in findings if each.code not in skipped]:
-                return findings, []
-    vacuous = [] if commits.has_seen_commit else ["commit-before-reply", "leader-completeness"]
-    vacuous += [] if follower_logs.has_seen_ack else ["no-truncation"]
-    return [], [code for code in get_args(RaftSafetyCode) if code not in (*skipped, *vacuous)]
+            findings: list[Finding] = []
+            for checker in elections, leader_logs, follower_logs, commits, reads:
+                findings += checker.on_send(message)
+            violations = [finding for finding in findings if finding.code not in skipped]
+            if violations:
+                return violations, []
+
+    unchecked = set(skipped)
+    if not commits.has_seen_commit:
+        unchecked |= {"commit-before-reply", "leader-completeness"}
+    if not follower_logs.has_seen_ack:
+        unchecked.add("no-truncation")
+    # `Reads` finds only some unsafe reads, so it cannot vouch for a history that has an anomaly.
+    if any(finding.events and finding.is_safety for finding in record.metadata.checker_findings):
+        unchecked.add("read-index")
+    return [], [code for code in get_args(RaftSafetyCode) if code not in unchecked]
 
 
-def _events(messages: Sequence[Message]) -> list[tuple[Message, bool]]:
-    """Returns (message, is_arrival) for every send and every arrival, in chronological order."""
-    events = [(message.time, message, False) for message in messages]
-    events += [
-        (time, message, True) for message in messages for time in message.envelope.received_at
-    ]
-    events.sort(key=lambda event: (event[0], event[1].envelope.id))
-    return [(message, is_arrival) for _, message, is_arrival in events]
+class _Event(NamedTuple):
+    time: int  # ns
+    message: Message
+    is_arrival: bool
+
+
+def _events(messages: Sequence[Message]) -> list[_Event]:
+    """Returns every send and every arrival, in chronological order."""
+    events = []
+    for message in messages:
+        events.append(_Event(message.time, message, is_arrival=False))
+        for time in message.envelope.received_at:
+            events.append(_Event(time, message, is_arrival=True))
+    return sorted(events, key=lambda event: (event.time, event.message.envelope.id))

@@ -16,7 +16,7 @@ from workbench.checkers.raft.messages import (
     violation,
 )
 from workbench.model.finding import Finding
-from workbench.model.history import node_faults
+from workbench.model.history import fault_events, node_faults
 from workbench.model.record import Record
 
 
@@ -103,21 +103,25 @@ class Elections:
         elif isinstance(message, AppendEntries):
             yield from self._check_single_leader(message)
         elif isinstance(message, Opaque) and message.may_elect:
-            self._opaque_terms |= {
-                (message.fields["term"], message.src),
-                (message.fields["term"], message.dest),
-            }
+            term = message.fields["term"]
+            self._opaque_terms |= {(term, message.src), (term, message.dest)}
 
     def on_receive(self, message: Message) -> None:
-        if isinstance(message, Opaque) or (isinstance(message, VoteResult) and message.granted):
-            request, candidate = message.request, message.dest
+        is_grant = isinstance(message, VoteResult) and message.granted
+        if not (is_grant or isinstance(message, Opaque)):
+            return
+
+        candidate = message.dest
+        if message.request:
+            terms = {message.request.term}
+        else:
             # Without in_reply_to, count the vote both for the term that it carries and for the term
             # of the candidate's latest campaign.
-            latest_term = self._latest_campaign_term.get(candidate, message.term)
-            for term in {request.term} if request else {message.term, latest_term}:
-                if self.leader(term) != candidate:
-                    is_certain = isinstance(message, VoteResult) and term == message.term
-                    self._votes_received[term, candidate][message.src] += is_certain
+            terms = {message.term, self._latest_campaign_term.get(candidate, message.term)}
+        for term in terms:
+            if self.leader(term) != candidate:
+                is_certain = is_grant and term == message.term
+                self._votes_received[term, candidate][message.src] += 1 if is_certain else 0
 
     def leader(self, term: int) -> str | None:
         return self.first_appends[term].src if term in self.first_appends else None
@@ -143,19 +147,27 @@ class Elections:
 
     def _check_single_leader(self, append: AppendEntries) -> Iterator[Finding]:
         """Election Safety: at most one leader is elected per term."""
-        first = self.first_appends.setdefault(append.term, append)
-        if first.src != append.src:
-            leaders, proof = [first.src, append.src], [first, append]
-            elected = (each for each in leaders if (append.term, each) in self.campaigns)
-            minorities = filter(None, (self._minority(each, append.term) for each in elected))
-            details = next(({"case": "minority", **each} for each in minorities), {})
-            yield violation("election-safety", leaders, proof, term=append.term, **details)
-        elif first is append and (campaign := self.campaigns.get((append.term, append.src))):
+        leader, term = append.src, append.term
+        first = self.first_appends.setdefault(term, append)
+        if first.src != leader:
+            yield self._two_leaders(first, append)
+        if first is not append:
+            return
+
+        if campaign := self.campaigns.get((term, leader)):
             yield from self._check_majority(campaign, append)
-        elif first is append and self._needed_election(append.src, append.term):
-            yield violation(
-                "majority-vote", [append.src], [append], case="unelected", term=append.term
-            )
+        elif self._needed_election(leader, term):
+            yield violation("majority-vote", [leader], [append], case="unelected", term=term)
+
+    def _two_leaders(self, first: AppendEntries, second: AppendEntries) -> Finding:
+        """Reports two leaders of one term, and names one that campaigned but lacked a majority."""
+        term = first.term
+        leaders = [first.src, second.src]
+        finding = violation("election-safety", leaders, [first, second], term=term)
+        for leader in leaders:
+            if (term, leader) in self.campaigns and (minority := self._minority(leader, term)):
+                return finding.with_details(case="minority", **minority)
+        return finding
 
     def _needed_election(self, leader: str, term: int) -> bool:
         """Whether a node that sent no RequestVote in a term cannot be its rightful leader.
@@ -163,16 +175,20 @@ class Elections:
         It can if it is the only voter, if it is the first leader and so may be fixed in advance, or
         if it may have been elected by messages that the checker cannot interpret.
         """
-        terms = [*self.first_appends, *(each for each, _ in self.campaigns)]
+        terms = [*self.first_appends, *(campaign.term for campaign in self.campaigns.values())]
         has_other_voters = bool(self.voters - {leader})
-        return has_other_voters and min(terms) < term and (term, leader) not in self._opaque_terms
+        has_earlier_term = min(terms) < term
+        return has_other_voters and has_earlier_term and (term, leader) not in self._opaque_terms
 
     def _check_majority(self, campaign: RequestVote, append: AppendEntries) -> Iterator[Finding]:
         """A candidate becomes leader only with votes from a majority."""
         leader, term = append.src, append.term
         if minority := self._minority(leader, term):
             yield violation("majority-vote", [leader], [campaign, append], term=term, **minority)
-        elif len({leader, *self._votes_received[term, leader]}) == len(self.voters) // 2 + 1:
+            return
+        votes = {leader, *self._votes_received[term, leader]}
+        is_bare_majority = len(votes) == len(self.voters) // 2 + 1
+        if is_bare_majority:
             yield from self._check_single_vote(append, leader)  # it must have counted its own vote
 
     def _minority(self, leader: str, term: int) -> dict[str, Any] | None:
@@ -195,12 +211,17 @@ def decreased_terms(record: Record, messages: Sequence[Message]) -> Iterator[Fin
     Without a restart, a lower term proves nothing: threads may print their messages out of order,
     and a node may retry an old request.
     """
-    corruptions = (op for op in reversed(record.history) if op.f == "start-corrupt")
-    first_damaged_at = {node: time for time, node, _ in node_faults(corruptions)}
+    first_damaged_at: dict[str, int] = {}
+    for event in fault_events(record.history):
+        if event.fault == "corrupt" and event.is_start:
+            for node in event.node_changes():
+                first_damaged_at.setdefault(node, event.time)
+
     knowledge = Knowledge(record)
     highest: dict[str, Message] = {}  # each node's first message of its highest term
     for message in _with_own_term(messages):
-        node, earlier = message.src, highest.get(message.src)
+        node = message.src
+        earlier = highest.get(node)
         if not earlier or message.term > earlier.term:
             highest[node] = message
         elif (
@@ -217,25 +238,20 @@ def decreased_terms(record: Record, messages: Sequence[Message]) -> Iterator[Fin
             )
 
 
-def _with_own_term(messages: Sequence[Message]) -> list[Message]:
-    """Returns the messages that carry their sender's current term.
+def _with_own_term(messages: Sequence[Message]) -> Iterator[Message]:
+    """Yields the messages that carry their sender's current term.
 
     Some implementations reject a request with that request's term, so rejections count only if some
     reply of their type has a higher term than its request.
     """
-    types = {RequestVote, AppendEntries} | {
-        type(reply)
-        for reply in messages
-        if isinstance(reply.request, RequestVote | AppendEntries)
-        and reply.term > reply.request.term
-    }
-    return [
-        message
-        for message in messages
-        if message.term > 0  # the default for a message without a term
-        and (
-            type(message) in types
-            or message.fields["success"]
-            or message.fields.get("vote_granted")
-        )
-    ]
+    types: set[type[Message]] = {RequestVote, AppendEntries}
+    for reply in messages:
+        request = reply.request
+        if isinstance(request, RequestVote | AppendEntries) and reply.term > request.term:
+            types.add(type(reply))
+
+    for message in messages:
+        has_term = message.term > 0  # 0 is the default
+        is_acceptance = message.fields["success"] or message.fields.get("vote_granted")
+        if has_term and (is_acceptance or type(message) in types):
+            yield message

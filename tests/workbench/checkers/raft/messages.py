@@ -47,12 +47,19 @@ class Message:
     def term(self) -> int:
         return int(self.fields.get("term", 0))
 
+    @property
+    def type_name(self) -> str:
+        """The normalized type, such as "requestvote"; empty unless the message is between nodes."""
+        return str(self.fields.get("type", ""))
+
     @cached_property
     def writes(self) -> list[tuple[Any, ...]]:
         """The (key, value) pairs that this write, cas or txn request writes; otherwise empty."""
-        match self.envelope.content if self.envelope.type in ("write", "cas", "txn") else None:
+        if self.envelope.type not in ("write", "cas", "txn"):
+            return []
+        match self.envelope.content:
             case {"txn": list(ops)}:
-                return [(*op[1:],) for op in ops if isinstance(op, list) and op[:1] != ["r"]]
+                return [tuple(op[1:]) for op in ops if isinstance(op, list) and op[:1] != ["r"]]
             case {"key": key, "value": value} | {"key": key, "to": value}:
                 return [(key, value)]
         return []
@@ -62,6 +69,10 @@ class Message:
         """The request that this message reports as successful, such as the write for a write_ok."""
         request = self.request
         return request if request and self.envelope.type == f"{request.envelope.type}_ok" else None
+
+    def as_class(self, cls: type[Message]) -> Message:
+        """Returns this message as an instance of `cls`. The two share their fields."""
+        return cls(self.envelope, self.request, self.fields, self.extras)
 
 
 class Opaque(Message):
@@ -79,16 +90,17 @@ class Opaque(Message):
     @property
     def may_elect(self) -> bool:
         """Whether this message could be part of an election. A pre-vote or a snapshot is not."""
-        requests = filter(None, [self, self.request])
+        exchange = [self, self.request] if self.request else [self]
         return not any(
-            r.fields.get("pre_vote") or "snapshot" in r.fields.get("type", "") for r in requests
+            message.fields.get("pre_vote") or "snapshot" in message.type_name
+            for message in exchange
         )
 
     @property
     def may_carry_entries(self) -> bool:
         """Whether this message could replicate uncommitted entries. A snapshot never does."""
         values = [*self.fields.values(), *self.extras.values()]
-        is_snapshot = "snapshot" in self.fields["type"]
+        is_snapshot = "snapshot" in self.type_name
         return not is_snapshot and any(value and isinstance(value, list) for value in values)
 
 

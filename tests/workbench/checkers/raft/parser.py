@@ -61,9 +61,11 @@ GROUP_FIELD = re.compile("group|shard|partition|range", re.IGNORECASE)
 RAFT_TEXT = re.compile("term|vote", re.IGNORECASE)
 CLIENT_TYPES = {"read", "write", "cas", "txn", "readok", "writeok", "casok", "txnok"}
 PRE_VOTE_TYPE = re.compile("pre(request)?vote")
+APPEND_TYPE = re.compile("append.*entr")
 REPLY_TYPE = re.compile(r"response|reply|(res|resp|rsp|result|ok|ack)\b")
 # The fields that mark a request. Not leader_id or an index, which replies often carry as a hint.
 REQUEST_FIELDS = {"candidate_id", "last_log_term", "prev_log_term", "entries"}
+RESULT_FIELDS = {"vote_granted", "success"}
 
 # Defaults for fields that are null or absent. Go's omitempty leaves out every zero value.
 DEFAULTS: dict[str, Any] = {
@@ -110,43 +112,77 @@ def parse(record: Record) -> tuple[list[Message], list[Finding]]:
     """
     if not any(RAFT_TEXT.search(envelope.body) for envelope in record.between_servers):
         return [], []
-    normalized = list[Message]()
-    for envelope in record.messages:
-        is_internal = record.is_node(envelope.src) and record.is_node(envelope.dest)
-        if envelope.sent_at > record.gap[0] or (is_internal and not envelope.is_whole):
-            break
-        normalized.append(_normalize(envelope) if is_internal else Message(envelope))
-    messages = _classify(normalized)
-    # Other protocols vote too, such as two-phase commit, but not in terms.
-    types = {type(each) for each in messages}
-    votes = (each for each in messages if isinstance(each, RequestVote | VoteResult))
-    has_terms = any(each.fields.get("term") for each in votes)
-    if RequestVote not in types or not (has_terms or AppendEntries in types):
+    messages = _classify(_normalized_messages(record))
+    if not _is_raft(messages):
         return [], []
-    notes = [*_missing_fields(messages), *_ambiguous_messages(messages, record)]
-    messages = [*map(_complete, messages)]
+
+    notes = list(_missing_fields(messages))
+    if ambiguity := _first_ambiguity(messages, record):
+        notes.append(ambiguity)
+
+    for message in messages:
+        _complete(message)
     _forget_overlapping_entries(messages)
     return messages, notes
+
+
+def _is_raft(messages: Sequence[Message]) -> bool:
+    classes = {type(message) for message in messages}
+    if RequestVote not in classes:
+        return False
+    if AppendEntries in classes:
+        return True
+    # Other protocols vote too, such as two-phase commit, but not in terms.
+    votes = (message for message in messages if isinstance(message, RequestVote | VoteResult))
+    return any(vote.fields.get("term") for vote in votes)
 
 
 # Step 1: normalize the fields
 
 
+def _normalized_messages(record: Record) -> list[Message]:
+    """Returns the messages up to the journal's gap, or to a truncated message between nodes.
+
+    Only the messages between nodes get any fields.
+    """
+    gap_start, _ = record.gap
+    messages = []
+    for envelope in record.messages:
+        is_internal = record.is_node(envelope.src) and record.is_node(envelope.dest)
+        if envelope.sent_at > gap_start or (is_internal and not envelope.is_whole):
+            break
+        messages.append(_normalize(envelope) if is_internal else Message(envelope))
+    return messages
+
+
 def _normalize(envelope: Envelope) -> Message:
-    """Splits a message's fields into Raft fields and unknown fields, and lowercases its type."""
-    message, type_names = Message(envelope), list[str]()
+    """Splits a message's fields into Raft fields and unknown fields, and lowercases its type.
+
+    If the type is that of a pre-vote, the message also gets the field "pre_vote".
+    """
+    fields: dict[str, Any] = {}
+    extras: dict[str, Any] = {}
+    type_names: list[str] = []
     for parent, name, value in _leaves(envelope.content):
         standard = _standard_name(parent + name) or _standard_name(name)
         if standard == "type":
-            type_names.append(str(value))
-        elif standard and (value is None or FIELDS[standard][0] in (object, type(value))):
-            if standard == "term" and "term" not in message.fields:
-                type_names.append(parent)  # as in {"RequestVote": {"term": 1}}
-            message.fields[standard] = message.fields.get(standard) or value
+            type_names.append(_squash(str(value)))
+        elif standard and _is_valid_value(standard, value):
+            if standard == "term" and "term" not in fields:
+                type_names.append(_squash(parent))  # as in {"RequestVote": {"term": 1}}
+            fields[standard] = fields.get(standard) or value
         else:
-            message.extras[name] = value
-    message.fields["type"] = " ".join(filter(None, map(_squash, type_names)))
-    return message
+            extras[name] = value
+
+    fields["type"] = " ".join(name for name in type_names if name)
+    if PRE_VOTE_TYPE.search(fields["type"]):
+        fields["pre_vote"] = True
+    return Message(envelope, fields=fields, extras=extras)
+
+
+def _is_valid_value(field: str, value: Any) -> bool:
+    expected_type, _ = FIELDS[field]
+    return value is None or expected_type in (object, type(value))
 
 
 def _leaves(body: Body, parent: str = "") -> Iterator[tuple[str, str, Any]]:
@@ -165,8 +201,10 @@ def _leaves(body: Body, parent: str = "") -> Iterator[tuple[str, str, Any]]:
 @lru_cache(maxsize=1024)
 def _standard_name(name: str) -> str | None:
     """Returns the key of FIELDS that a field name stands for."""
-    patterns = {key: f"{OWNER}({spellings})" for key, (_, spellings) in FIELDS.items()}
-    return next((key for key in patterns if re.fullmatch(patterns[key], _squash(name))), None)
+    for standard, (_, spellings) in FIELDS.items():
+        if re.fullmatch(f"{OWNER}({spellings})", _squash(name)):
+            return standard
+    return None
 
 
 def is_pre_vote_field(name: str) -> bool:
@@ -181,14 +219,13 @@ def _squash(name: str) -> str:
     return re.sub("[^a-z0-9]", "", name.lower())
 
 
-def _complete(message: Message) -> Message:
+def _complete(message: Message) -> None:
     """Fills in defaults for missing fields, and extracts the term of each entry."""
     given = {name: value for name, value in message.fields.items() if value is not None}
-    fields = message.fields = DEFAULTS | given
+    message.fields = DEFAULTS | given
     # Without prev_log_index, the first entry could have index 0 or 1.
-    entries = fields["entries"] if "prev_log_index" in given else []
-    fields["entry_terms"] = [_entry_term(entry, message.term) for entry in entries]
-    return message
+    entries = message.fields["entries"] if "prev_log_index" in given else []
+    message.fields["entry_terms"] = [_entry_term(entry, message.term) for entry in entries]
 
 
 def _forget_overlapping_entries(messages: Sequence[Message]) -> None:
@@ -206,114 +243,240 @@ def _forget_overlapping_entries(messages: Sequence[Message]) -> None:
 def _entry_term(entry: Any, leader_term: int) -> int | None:
     """Returns the term of an entry: its "term" field, or the only integer in an array."""
     if isinstance(entry, dict):
-        entry = [value for name, value in entry.items() if _standard_name(name) == "term"]
-    numbers = [item for item in entry if type(item) is int] if isinstance(entry, list) else []
+        values = [value for name, value in entry.items() if _standard_name(name) == "term"]
+    elif isinstance(entry, list):
+        values = entry
+    else:
+        return None
+    numbers = [value for value in values if type(value) is int]
     return numbers[0] if len(numbers) == 1 and numbers[0] <= leader_term else None
 
 
 # Step 2: classify the messages
 
 
+# The fields that occur in any message of one type. A single message may show too little, because
+# some programs omit zero values.
+Shape = set[str]
+
+
 def _classify(normalized: Sequence[Message]) -> list[Message]:
-    """Converts each message to its Message subclass, and links each reply to its request.
+    """Converts each message to its Message subclass, and links each reply to its request."""
+    shapes: dict[str, Shape] = defaultdict(set)
+    for message in normalized:
+        shapes[message.type_name].update(message.fields)
 
-    As in `Record.calls`, a request that was sent to the replying node is preferred. But if several
-    requests fit equally well, the reply is linked to none of them. A reply such as write_ok fits a
-    request to any node equally well, because followers relay operations to the leader.
-    """
-    shapes = defaultdict[str, set[str]](set)  # the field names seen in each message type
+    requests = _Requests(_placeholder_id(normalized))
+    pre_votes: set[tuple[str, str]] = set()  # (candidate, voter)
+    messages = []
     for message in normalized:
-        shapes[message.fields.get("type", "")].update(message.fields)
-    # An in_reply_to of 0 is an id in some programs. Others put it in every request, so also in the
-    # run's first one.
-    placeholder = next(
-        (each.envelope.in_reply_to for each in normalized if each.fields.keys() & REQUEST_FIELDS),
-        None,
-    )
-    # Requests are keyed by id = (sender, msg_id), and by (id, receiver).
-    messages, requests = list[Message](), defaultdict[object, list[Message]](list)
-    pre_votes = set[tuple[str, str]]()  # (candidate, voter)
-    for message in normalized:
-        envelope, fields, name = message.envelope, message.fields, message.fields.get("type", "")
-        id = message.dest, str(envelope.in_reply_to)
-        preferred = id if _squash(envelope.type) in CLIENT_TYPES else (id, message.src)
-        fits, has_id = requests[preferred] or requests[id], envelope.in_reply_to != placeholder
-        # The placeholder is also a real id if the node numbers its RequestVotes from 0.
-        if len(fits) == 1 and (has_id or isinstance(fits[0], RequestVote)):
-            message.request = fits[0]
-        cls = _class_of(message, shapes[name], fits if has_id else [])
-        if fields.get("pre_vote") or PRE_VOTE_TYPE.search(name):
-            cls, fields["pre_vote"] = Opaque, True
+        shape = shapes[message.type_name]
+        message.request = requests.answered_by(message)
+        cls = _class_of(message, shape, requests.possibly_answered_by(message))
+        if cls is VoteResult and _may_answer_pre_vote(message, pre_votes):
+            cls = Opaque
+
+        classified = message.as_class(cls)
+        if isinstance(classified, VoteResult | AppendResult):
+            _fill_in_reply(classified, shape)
+        messages.append(classified)
+
+        requests.add(classified)
+        if message.fields.get("pre_vote"):
             pre_votes.add((message.src, message.dest))
-        elif cls is VoteResult and not message.request and "pre_vote" not in fields:
-            cls = Opaque if (message.dest, message.src) in pre_votes else cls
-        if cls in (VoteResult, AppendResult) and message.request:
-            fields.setdefault("term", message.request.fields.get("term"))
-        messages.append(cls(envelope, message.request, fields, message.extras))
-        if envelope.expects_reply:
-            id = message.src, str(envelope.msg_id)
-            for key in id, (id, message.dest):
-                requests[key].append(messages[-1])
-    # If votes and acknowledgements share a type, only its request shows which of them a reply is.
-    vote_types = {each.fields["type"] for each in messages if isinstance(each, VoteResult)}
-    ack_types = {each.fields["type"] for each in messages if isinstance(each, AppendResult)}
-    return [
-        Opaque(each.envelope, None, each.fields, each.extras)
-        if isinstance(each, VoteResult | AppendResult)
-        and not each.request
-        and each.fields["type"] in vote_types & ack_types
-        else each
-        for each in messages
-    ]
+    return _with_shared_reply_types_opaque(messages)
 
 
-def _class_of(message: Message, shape: set[str], requests: Sequence[Message]) -> type[Message]:
-    """Returns the Message subclass for a message.
+def _placeholder_id(messages: Sequence[Message]) -> object:
+    """Returns the in_reply_to of a message that is no reply, which is usually None.
 
-    `shape` holds the fields seen in its type, and `requests` the messages that its in_reply_to may
-    refer to. If its id or its result shows that a message may answer an RPC, it is neither taken
-    for a request nor ignored. Apart from that, the type name takes precedence over the fields,
-    because some programs send every field in every message.
+    An in_reply_to of 0 is an id in some programs. Others put it in every request, so also in the
+    run's first one.
     """
-    fields, name, request = message.fields, message.fields.get("type", ""), type(message.request)
-    is_vote, is_append = "vote" in name, bool(re.search("append.*entr", name))
-    # Without a usable id, a reply is recognized by its result, which may have any name.
-    has_boolean = bool in map(type, [*fields.values(), *message.extras.values()])
-    may_answer_rpc = any(isinstance(each, RequestVote | AppendEntries) for each in requests) or (
-        has_boolean
-        and not ("term" in fields and fields.keys() & REQUEST_FIELDS)
-        and {*map(type, requests)} != {Message}  # not if it answers only a forward or the like
-    )
-    if "snapshot" in name:
-        return Opaque
-    if (
-        not fields  # its sender or its receiver is a client or a service
-        or _squash(message.envelope.type) in CLIENT_TYPES
-        or not ("term" in shape or is_vote or is_append or may_answer_rpc)
-    ):
+    for message in messages:
+        if message.fields.keys() & REQUEST_FIELDS:
+            return message.envelope.in_reply_to
+    return None
+
+
+class _Requests:
+    """The requests that have been sent so far, among which a reply's request is looked up."""
+
+    def __init__(self, placeholder_id: object) -> None:
+        self._placeholder_id = placeholder_id
+        # By sender and msg_id. A node may reuse an id for another peer, or after a restart.
+        self._by_id: dict[tuple[str, str], list[Message]] = defaultdict(list)
+        self._by_id_and_receiver: dict[tuple[str, str, str], list[Message]] = defaultdict(list)
+
+    def add(self, message: Message) -> None:
+        """Remembers a message, if it can get a reply."""
+        if message.envelope.expects_reply:
+            msg_id = str(message.envelope.msg_id)
+            self._by_id[message.src, msg_id].append(message)
+            self._by_id_and_receiver[message.src, msg_id, message.dest].append(message)
+
+    def answered_by(self, reply: Message) -> Message | None:
+        """Returns a reply's request; None if there is none, or if several fit equally well."""
+        fits = self._best_fits(reply)
+        if len(fits) != 1:
+            return None
+        # The placeholder is also a real id if the node numbers its RequestVotes from 0.
+        if self._has_id(reply) or isinstance(fits[0], RequestVote):
+            return fits[0]
+        return None
+
+    def possibly_answered_by(self, reply: Message) -> Sequence[Message]:
+        """Returns the requests that an in_reply_to may refer to, unless it is the placeholder."""
+        return self._best_fits(reply) if self._has_id(reply) else []
+
+    def _has_id(self, reply: Message) -> bool:
+        return bool(reply.envelope.in_reply_to != self._placeholder_id)
+
+    def _best_fits(self, reply: Message) -> list[Message]:
+        """As in `Record.calls`, the requests that were sent to the replying node are preferred."""
+        msg_id = str(reply.envelope.in_reply_to)
+        to_any_node = self._by_id[reply.dest, msg_id]
+        if _has_client_type(reply):  # a follower may have relayed the operation to the leader
+            return to_any_node
+        return self._by_id_and_receiver[reply.dest, msg_id, reply.src] or to_any_node
+
+
+def _class_of(message: Message, shape: Shape, requests: Sequence[Message]) -> type[Message]:
+    """Returns the Message subclass for a message. The first rule that applies decides.
+
+    `requests` holds the messages that its in_reply_to may refer to.
+    """
+    # 1. Its sender or its receiver is a client or a service.
+    if not message.fields:
         return Message
-    has_last = shape & {"last_log_index", "last_log_term"}
-    has_prev = shape & {"prev_log_index", "prev_log_term"} or shape >= {"entries", "leader_id"}
-    has_result = shape & {"vote_granted", "success"}
-    if may_answer_rpc or REPLY_TYPE.search(name) or (has_result and not (has_last or has_prev)):
-        if request is Opaque or not has_result or not ("term" in shape or message.request):
-            return Opaque
-        # "success" may be meant for other replies of this type, and an unknown flag be the result.
-        has_flag = any(value is True for value in message.extras.values())
-        if (
-            is_vote
-            or request is RequestVote
-            or (has_result == {"vote_granted"} and not is_append and request is not AppendEntries)
-        ):
-            field = "vote_granted" if "vote_granted" in shape else "success"
-            fields["vote_granted"] = fields.get(field) or False
-            return (
-                Opaque if has_flag and field == "success" and not fields.get(field) else VoteResult
-            )
-        return Opaque if has_flag and "success" not in fields else AppendResult
-    if is_vote or (has_last and not has_prev and not is_append and "leader_id" not in shape):
+    # 2. Some Rafts have pre-votes or snapshots, which resemble the RPCs but obey other rules.
+    if message.fields.get("pre_vote") or "snapshot" in message.type_name:
+        return Opaque
+    # 3. Some followers relay a client's operation, or its reply, as it is.
+    if _has_client_type(message):
+        return Message
+    # 4. Some replies have no term, no type, or their request's type. The rules below would ignore
+    # them, or take them for requests.
+    if _may_answer_rpc(message, requests):
+        return _reply_class(message, shape)
+    # 5. Nodes also send messages that are no part of Raft, such as forwarded requests.
+    if not ("term" in shape or _is_named_vote(message) or _is_named_append(message)):
+        return Message
+    # 6. If a Raft omits zero values and has no ids, only its type marks a refusal as a reply:
+    # by its name, or by the results in other messages of that type.
+    if REPLY_TYPE.search(message.type_name) or _is_shape_of_reply(shape):
+        return _reply_class(message, shape)
+    return _request_class(message, shape)
+
+
+def _may_answer_rpc(message: Message, requests: Sequence[Message]) -> bool:
+    """Whether its id or its result shows that a message may be the reply to one of Raft's RPCs."""
+    if any(isinstance(request, RequestVote | AppendEntries) for request in requests):
+        return True
+    if requests and all(type(request) is Message for request in requests):
+        return False  # it answers only a forward or the like
+    if "term" in message.fields and message.fields.keys() & REQUEST_FIELDS:
+        return False  # it has the fields of a request
+    # Without a usable id, a reply is recognized by its result, which may have any name.
+    values = [*message.fields.values(), *message.extras.values()]
+    return any(isinstance(value, bool) for value in values)
+
+
+def _request_class(request: Message, shape: Shape) -> type[Message]:
+    """The type's name takes precedence, because some programs send every field in every message."""
+    if _is_named_vote(request):
         return RequestVote
-    return AppendEntries if is_append or has_prev else Opaque
+    if _is_named_append(request) or _has_append_fields(shape):
+        return AppendEntries
+    if _has_campaign_fields(shape) and "leader_id" not in shape:
+        return RequestVote
+    return Opaque
+
+
+def _reply_class(reply: Message, shape: Shape) -> type[Message]:
+    """Returns VoteResult or AppendResult if the reply's term and result are known; else Opaque."""
+    if isinstance(reply.request, Opaque):
+        return Opaque
+    is_term_known = "term" in shape or reply.request is not None
+    if not is_term_known or shape.isdisjoint(RESULT_FIELDS):
+        return Opaque
+
+    cls: type[Message]
+    if _is_about_vote(reply, shape):
+        cls = VoteResult
+        is_result_clear = "vote_granted" in shape or reply.fields.get("success")
+    else:
+        cls = AppendResult
+        is_result_clear = "success" in reply.fields
+
+    # "success" may be meant for other replies of this type, and an unknown flag be the result.
+    has_unknown_flag = any(value is True for value in reply.extras.values())
+    return Opaque if has_unknown_flag and not is_result_clear else cls
+
+
+def _is_about_vote(reply: Message, shape: Shape) -> bool:
+    if _is_named_vote(reply) or isinstance(reply.request, RequestVote):
+        return True
+    if _is_named_append(reply) or isinstance(reply.request, AppendEntries):
+        return False
+    return "vote_granted" in shape and "success" not in shape
+
+
+def _has_client_type(message: Message) -> bool:
+    return _squash(message.envelope.type) in CLIENT_TYPES
+
+
+def _is_named_vote(message: Message) -> bool:
+    return "vote" in message.type_name
+
+
+def _is_named_append(message: Message) -> bool:
+    return bool(APPEND_TYPE.search(message.type_name))
+
+
+def _has_campaign_fields(shape: Shape) -> bool:
+    return "last_log_index" in shape or "last_log_term" in shape
+
+
+def _has_append_fields(shape: Shape) -> bool:
+    has_prev_entry = "prev_log_index" in shape or "prev_log_term" in shape
+    return has_prev_entry or shape >= {"entries", "leader_id"}
+
+
+def _is_shape_of_reply(shape: Shape) -> bool:
+    has_request_fields = _has_campaign_fields(shape) or _has_append_fields(shape)
+    return bool(shape & RESULT_FIELDS) and not has_request_fields
+
+
+def _fill_in_reply(reply: VoteResult | AppendResult, shape: Shape) -> None:
+    """Sets a vote's "vote_granted", and gives a reply without a term that of its request."""
+    if isinstance(reply, VoteResult):
+        result_field = "vote_granted" if "vote_granted" in shape else "success"
+        reply.fields["vote_granted"] = bool(reply.fields.get(result_field))
+    if reply.request:
+        reply.fields.setdefault("term", reply.request.fields.get("term"))
+
+
+def _may_answer_pre_vote(vote: Message, pre_votes: set[tuple[str, str]]) -> bool:
+    """Some Rafts answer a pre-vote just as they answer a RequestVote, and without an id."""
+    if vote.request or "pre_vote" in vote.fields:
+        return False
+    return (vote.dest, vote.src) in pre_votes
+
+
+def _with_shared_reply_types_opaque(messages: Sequence[Message]) -> list[Message]:
+    """If votes and acknowledgements share a type, only its request shows which one a reply is."""
+    vote_types = {message.type_name for message in messages if isinstance(message, VoteResult)}
+    ack_types = {message.type_name for message in messages if isinstance(message, AppendResult)}
+    shared_types = vote_types & ack_types
+
+    result = []
+    for message in messages:
+        is_unpaired_reply = isinstance(message, VoteResult | AppendResult) and not message.request
+        if is_unpaired_reply and message.type_name in shared_types:
+            message = message.as_class(Opaque)
+        result.append(message)
+    return result
 
 
 # Step 3: find the ambiguities
@@ -331,54 +494,93 @@ def _missing_fields(messages: Sequence[Message]) -> Iterator[Finding]:
     """
     skipped = set[str]()
     for cls, field, checks in REQUIRED:
-        group = [message for message in messages if type(message) is cls]
+        is_present = any(field in message.fields for message in messages if type(message) is cls)
+        if is_present or skipped.issuperset(checks):
+            continue
         request = RequestVote if cls in (RequestVote, VoteResult) else AppendEntries
         example = next((message for message in messages if type(message) is request), None)
-        if example and not any(field in each.fields for each in group) and not skipped >= {*checks}:
+        if example:
             case = "missing-field" if cls is request else "missing-reply-field"
             yield _note(case, example, checks, field=field)
             skipped.update(checks)
 
 
-def _ambiguous_messages(messages: Sequence[Message], record: Record) -> Iterator[Finding]:
-    """Yields a note if the RPCs may be relayed, belong to several groups, or include pre-votes."""
+def _first_ambiguity(messages: Sequence[Message], record: Record) -> Finding | None:
+    """Returns a note if the RPCs may be relayed, belong to several groups, or include pre-votes."""
     votes = [message for message in messages if isinstance(message, RequestVote)]
     appends = [message for message in messages if isinstance(message, AppendEntries)]
-    for requests, field in (votes, "candidate_id"), (appends, "leader_id"):
-        for message in requests:
-            if record.is_node(node := str(message.fields.get(field))) and node != message.src:
-                yield _note("relayed", message, EVERYTHING, field=field)
-                return
+    replication = [append for append in appends if "heartbeat" not in append.type_name]
+    return (
+        _relayed_note(votes, "candidate_id", record)
+        or _relayed_note(appends, "leader_id", record)
+        or _group_field_note(votes, appends)
+        or _disjoint_groups_note([*votes, *appends])
+        or _two_types_note(replication, EVERYTHING)
+        or _two_types_note(votes, CAMPAIGNS)
+        or _pre_vote_field_note(votes, appends)
+    )
 
-    # A field that identifies a Raft group has the same value in RequestVote and AppendEntries.
+
+def _relayed_note(requests: Sequence[Message], field: str, record: Record) -> Finding | None:
+    """A request was relayed if the field for its author names a node other than its sender."""
+    for request in requests:
+        author = str(request.fields.get(field))
+        if record.is_node(author) and author != request.src:
+            return _note("relayed", request, EVERYTHING, field=field)
+    return None
+
+
+def _group_field_note(votes: Sequence[Message], appends: Sequence[Message]) -> Finding | None:
+    """A field that identifies a Raft group has the same value in RequestVote and AppendEntries."""
     for name in _varying_extras(appends):
-        if _values(appends, name) & _values(votes, name) or GROUP_FIELD.search(name):
-            yield _note("groups", appends[0], EVERYTHING, field=name)
-            return
+        shared_values = _values(appends, name) & _values(votes, name)
+        if shared_values or GROUP_FIELD.search(name):
+            return _note("groups", appends[0], EVERYTHING, field=name)
+    return None
+
+
+def _disjoint_groups_note(requests: Sequence[Message]) -> Finding | None:
     contacts = defaultdict[str, set[str]](set)  # each sender of requests, and its receivers
-    for rpc in [*votes, *appends]:
-        contacts[rpc.src] |= {rpc.src, rpc.dest}
+    for request in requests:
+        contacts[request.src] |= {request.src, request.dest}
     if any(a.isdisjoint(b) for a, b in combinations(contacts.values(), 2)):
-        yield _note("disjoint-groups", votes[0], EVERYTHING)
-        return
-    replication = [append for append in appends if "heartbeat" not in append.fields["type"]]
-    for group, checks in (replication, EVERYTHING), (votes, CAMPAIGNS):
-        for message in group:
-            if message.fields["type"] != group[0].fields["type"]:
-                yield _note("two-types", group[0], checks, other_type=message.envelope.type)
-                return
-    # An unknown field that varies in RequestVote could mark pre-votes. If it also varies in
-    # AppendEntries, it is treated as a counter instead; group ids were ruled out above.
-    for name in sorted({*_varying_extras(votes)} - {*_varying_extras(appends)})[:1]:
-        yield _note("pre-votes", votes[0], CAMPAIGNS, field=name)
+        return _note("disjoint-groups", requests[0], EVERYTHING)
+    return None
+
+
+def _two_types_note(requests: Sequence[Message], checks: Sequence[str]) -> Finding | None:
+    """If requests of two types look like the same RPC, one of them may be something else."""
+    for request in requests:
+        if request.type_name != requests[0].type_name:
+            return _note("two-types", requests[0], checks, other_type=request.envelope.type)
+    return None
+
+
+def _pre_vote_field_note(votes: Sequence[Message], appends: Sequence[Message]) -> Finding | None:
+    """An unknown field that varies in RequestVote could mark pre-votes.
+
+    If it also varies in AppendEntries, it is treated as a counter. Group ids are ruled out earlier.
+    """
+    counters = _varying_extras(appends)
+    for name in _varying_extras(votes):
+        if name not in counters:
+            return _note("pre-votes", votes[0], CAMPAIGNS, field=name)
+    return None
 
 
 def _varying_extras(messages: Sequence[Message]) -> list[str]:
     """Returns the names of the unknown fields that do not have the same value in all messages."""
-    names = sorted({name for message in messages for name in message.extras})
-    return [name for name in names if len({str(each.extras.get(name)) for each in messages}) > 1]
+    names = {name for message in messages for name in message.extras}
+    varying = []
+    for name in sorted(names):
+        values = {str(message.extras.get(name)) for message in messages}
+        if len(values) > 1:
+            varying.append(name)
+    return varying
 
 
 def _values(messages: Sequence[Message], name: str) -> set[tuple[str, str]]:
     """Returns the (sender, value) pairs of an unknown field."""
-    return {(each.src, str(each.extras[name])) for each in messages if name in each.extras}
+    return {
+        (message.src, str(message.extras[name])) for message in messages if name in message.extras
+    }

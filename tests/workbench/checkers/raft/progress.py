@@ -19,7 +19,7 @@ from workbench.checkers.raft.messages import (
 )
 from workbench.clock import SECOND
 from workbench.model.finding import Finding
-from workbench.model.history import fault_free_periods, is_served, node_faults
+from workbench.model.history import NETWORK_FAULTS, fault_free_periods, is_served, node_faults
 from workbench.model.record import Record
 
 MIN_OCCURRENCES = 10  # fewer occurrences could be a coincidence
@@ -51,12 +51,16 @@ def _check_backtracking(messages: Sequence[Message]) -> Iterator[Finding]:
             streaks[result.src, result.dest].clear()
         if not (isinstance(result, AppendResult) and result.append and result.envelope.received_at):
             continue
-        append, link = result.append, (result.dest, result.src)
-        streak, attempt = streaks[link], (append.term, append.prev_index)
+
+        append = result.append
+        link = result.dest, result.src
+        streak = streaks[link]
+        attempt = append.term, append.prev_index
         is_rejection = not result.success and not result.may_state_reason
         if not is_rejection or last_attempt.get(link) != attempt:
             streak.clear()
         last_attempt[link] = attempt
+
         saw_last_rejection = not streak or streak[-1].envelope.received_at[0] < append.time
         if is_rejection and append.entries and saw_last_rejection:
             streak.append(result)
@@ -81,8 +85,10 @@ def _check_next_index(messages: Sequence[Message]) -> Iterator[Finding]:
     start = min(starts, default=-math.inf)
     for append in appends:
         if append.prev_index < start and append.prev_term > 0:
-            nodes, index = [append.src, append.dest], append.prev_index
-            yield violation("next-index-underflow", nodes, [append], index=index, start=start)
+            nodes = [append.src, append.dest]
+            yield violation(
+                "next-index-underflow", nodes, [append], index=append.prev_index, start=start
+            )
 
 
 def _check_commit_index(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
@@ -97,43 +103,49 @@ def _check_commit_index(record: Record, messages: Sequence[Message]) -> Iterator
     ]
     commit = max((append.fields["leader_commit"] for append in appends), default=math.inf)
     last_appends = {append.term: append for append in appends}
-    written_at = max(
-        (op.time for op in record.history if op.type == "ok" and op.f != "read"), default=0
-    )
+    write_times = (op.time for op in record.history if op.type == "ok" and op.f != "read")
+    written_at = max(write_times, default=0)
+
     # Each follower's first uncommitted index, by term
     acked = defaultdict[int, dict[str, int]](dict)
     for ack, index in _acks_of_own_term(messages):
-        indices, received_at = acked[ack.term], ack.envelope.received_at[0]
+        indices = acked[ack.term]
         # The margin allows for a commit index that counts from another origin than prev_log_index.
-        if index > commit + 1 and ack.time > written_at and ack.src not in indices:
-            indices[ack.src], last = index, last_appends.get(ack.term, ack)
-            periods = fault_free_periods(record.history, received_at, last.time)
-            has_majority = len(indices) == record.options.node_count // 2  # with the leader
-            if has_majority and any(len(period) >= MIN_COMMIT_DELAY for period in periods):
-                yield violation(
-                    "commit-stalled",
-                    [ack.dest],
-                    [ack, last],
-                    entry=(ack.term, min(indices.values())),
-                    holders=sorted([ack.dest, *indices]),
-                    commit=last.fields["leader_commit"],
-                    delay=last.time - received_at,
-                )
+        may_be_committed = index <= commit + 1 or ack.time <= written_at
+        if may_be_committed or ack.src in indices:
+            continue
+        indices[ack.src] = index
+        completes_majority = len(indices) == record.options.node_count // 2  # with the leader
+        if not completes_majority:
+            continue
+
+        received_at = ack.envelope.received_at[0]
+        last = last_appends.get(ack.term, ack)
+        periods = fault_free_periods(record.history, received_at, last.time)
+        if any(len(period) >= MIN_COMMIT_DELAY for period in periods):
+            yield violation(
+                "commit-stalled",
+                [ack.dest],
+                [ack, last],
+                entry=(ack.term, min(indices.values())),
+                holders=sorted([ack.dest, *indices]),
+                commit=last.fields["leader_commit"],
+                delay=last.time - received_at,
+            )
 
 
-def _acks_of_own_term(messages: Sequence[Message]) -> list[tuple[AppendResult, int]]:
-    """Returns the acknowledgements of entries of the leader's term, with the last entry's index.
+def _acks_of_own_term(messages: Sequence[Message]) -> Iterator[tuple[AppendResult, int]]:
+    """Yields the acknowledgements of entries of the leader's term, with the last entry's index.
 
     They are in order of arrival. Heartbeats do not count: some followers accept them unchecked.
     """
-    acks = [
-        (ack, append.last_index)
-        for ack in messages
-        if isinstance(ack, AppendResult) and ack.success and ack.envelope.received_at
-        if (append := ack.append) and append.entries
-        if append.terms.get(append.last_index) == ack.term
-    ]
-    return sorted(acks, key=lambda each: each[0].envelope.received_at[0])
+    results = (message for message in messages if isinstance(message, AppendResult))
+    acks = [result for result in results if result.success and result.envelope.received_at]
+    acks.sort(key=lambda ack: ack.envelope.received_at[0])
+    for ack in acks:
+        append = ack.append
+        if append and append.entries and append.terms.get(append.last_index) == ack.term:
+            yield ack, append.last_index
 
 
 def _check_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
@@ -147,9 +159,12 @@ def _check_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
             append_times[message.term, message.src].append(message.time)
         elif isinstance(message, AppendResult) and message.success and message.envelope.received_at:
             acks[message.src] = message
-        elif isinstance(message, RequestVote) and (ack := acks.pop(message.src, None)):
-            append, is_next_term = ack.request, message.term == ack.term + 1
-            if append and append is latest.get((ack.dest, ack.src)) and is_next_term:
+        elif isinstance(message, RequestVote) and message.src in acks:
+            ack = acks.pop(message.src)
+            append = ack.request
+            is_last_from_leader = append is latest.get((ack.dest, ack.src))
+            is_next_term = message.term == ack.term + 1
+            if append and is_last_from_leader and is_next_term:
                 # Until the acknowledgement arrived, the leader may have been waiting for it.
                 times = append_times[ack.term, ack.dest]
                 times = [time for time in times if time >= ack.envelope.received_at[0]]
@@ -162,7 +177,8 @@ def _check_silence(append: Message, campaign: Message, times: list[int]) -> Iter
     `times` holds the send times of all the leader's AppendEntries. The gap is a bug only if the
     leader kept serving other followers throughout; otherwise its process may have stalled.
     """
-    silence, later = campaign.time - append.time, [time for time in times if time > append.time]
+    silence = campaign.time - append.time
+    later = [time for time in times if time > append.time]
     stall = max(end - start for start, end in pairwise([append.time, *later, campaign.time]))
     if len(later) >= MIN_OCCURRENCES and stall < MAX_STALL_FRACTION * silence:
         yield violation(
@@ -179,45 +195,75 @@ def failed_elections(record: Record, messages: Sequence[Message]) -> Iterator[Fi
     """Explains a cluster that does not serve at the end of its run, if it has no leader."""
     has_stopped = any(outage.details["is_final"] for outage in outages(record))
     is_serving = any(map(is_served, record.history)) and not has_stopped
-    if is_serving or record.options.may_reject_everything or len(messages) < record.journal.count:
+    lacks_messages = len(messages) < record.journal.count
+    if is_serving or lacks_messages or record.options.may_reject_everything:
         return
-    start = max((each.time for each in messages if _may_be_from_leader(each)), default=0)
-    periods = fault_free_periods(record.history, start, messages[-1].time)
-    campaigns = [each for each in messages if isinstance(each, RequestVote) and each.time > start]
-    terms = {each.term for each in campaigns if any(each.time in period for period in periods)}
-    votes = [each for each in messages if isinstance(each, VoteResult) and each.term in terms]
+
+    led_at = max((message.time for message in messages if _may_be_from_leader(message)), default=0)
+    if stopped := _stopped_elections(record, messages, led_at):
+        yield stopped
+    elif fruitless := _fruitless_elections(record, messages, led_at):
+        yield fruitless
+
+
+def _stopped_elections(record: Record, messages: Sequence[Message], led_at: int) -> Finding | None:
+    """Reports a long time without campaigns after `led_at`, when a leader last sent anything."""
     # An opaque message that is not a leader's is a pre-vote.
     requested_at = max(
-        each.time
-        for each in messages
-        if isinstance(each, RequestVote | Opaque) and not _may_be_from_leader(each)
+        message.time
+        for message in messages
+        if isinstance(message, RequestVote | Opaque) and not _may_be_from_leader(message)
     )
+    start = max(led_at, requested_at)
     # A node can send a request whatever the network does with it.
-    stops = (op for op in record.history if not op.f.endswith(("partition", "loss", "duplicate")))
-    quiet = fault_free_periods(stops, max(start, requested_at), messages[-1].time)
-    if any(len(period) > 2 * MAX_ELECTION_TIMEOUT for period in quiet):
-        details = {"case": "stopped", "requested_at": requested_at, "led_at": start or None}
-        yield Finding("elections-failed", "cause", details=details)
-    elif len(terms) >= MIN_FAILED_TERMS and votes:
-        is_split = {(each.term, each.src) for each in votes} <= {
-            (each.term, each.src) for each in campaigns
-        }
-        granted = sum(vote.granted for vote in votes)
-        yield Finding(
-            "elections-failed",
-            "cause",
-            details={
-                "case": "granted" if granted else "split" if is_split else "denied",
-                "terms": len(terms),
-                "first": min(terms),
-                "last": max(terms),
-                "granted": granted,
-            },
-        )
+    quiet = fault_free_periods(record.history, start, messages[-1].time, ignored=NETWORK_FAULTS)
+    if not any(len(period) > 2 * MAX_ELECTION_TIMEOUT for period in quiet):
+        return None
+    details = {"case": "stopped", "requested_at": requested_at, "led_at": led_at or None}
+    return Finding("elections-failed", "cause", details=details)
+
+
+def _fruitless_elections(
+    record: Record, messages: Sequence[Message], led_at: int
+) -> Finding | None:
+    """Reports that nodes campaigned in several terms after `led_at`, while no fault was active."""
+    periods = fault_free_periods(record.history, led_at, messages[-1].time)
+    campaigns = [
+        message
+        for message in messages
+        if isinstance(message, RequestVote) and message.time > led_at
+    ]
+    terms = set()
+    for campaign in campaigns:
+        if any(campaign.time in period for period in periods):
+            terms.add(campaign.term)
+    votes = [
+        message for message in messages if isinstance(message, VoteResult) and message.term in terms
+    ]
+    if len(terms) < MIN_FAILED_TERMS or not votes:
+        return None
+
+    details = {
+        "case": _outcome_of_votes(votes, campaigns),
+        "terms": len(terms),
+        "first": min(terms),
+        "last": max(terms),
+        "granted": sum(vote.granted for vote in votes),
+    }
+    return Finding("elections-failed", "cause", details=details)
+
+
+def _outcome_of_votes(votes: Sequence[VoteResult], campaigns: Sequence[RequestVote]) -> str:
+    if any(vote.granted for vote in votes):
+        return "granted"
+    candidates = {(campaign.term, campaign.src) for campaign in campaigns}
+    if all((vote.term, vote.src) in candidates for vote in votes):
+        return "split"
+    return "denied"
 
 
 def _may_be_from_leader(message: Message) -> bool:
-    return isinstance(message, AppendEntries | Opaque) and "vote" not in message.fields["type"]
+    return isinstance(message, AppendEntries | Opaque) and "vote" not in message.type_name
 
 
 def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
@@ -225,6 +271,20 @@ def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
 
     This is not a violation, because an implementation may choose a long election timeout.
     """
+    wait, end, voter = max(_waits(record, messages), default=(0, 0, ""))
+    if wait <= MAX_ELECTION_TIMEOUT or any(node_faults(record.history)):
+        return
+
+    start = end - wait
+    inbox = (envelope for envelope in record.messages if envelope.dest == voter)
+    received = sum(start < time < end for envelope in inbox for time in envelope.received_at)
+    if received >= MIN_OCCURRENCES:
+        details = {"start": start, "wait": wait, "received": received}
+        yield Finding("no-election", "note", [voter], time=end, details=details)
+
+
+def _waits(record: Record, messages: Sequence[Message]) -> Iterator[tuple[int, int, str]]:
+    """Yields (length, end, voter) for each period in which a voter took no part in Raft, in ns."""
     voters = {message.src for message in messages if isinstance(message, RequestVote)}
     # The send times of each voter's Raft messages, and both ends of the run
     times = {voter: [record.metadata.start, messages[-1].time] for voter in voters}
@@ -233,16 +293,7 @@ def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
             times[message.src].append(message.time)
         if isinstance(message, AppendEntries | Opaque) and message.dest in voters:
             times[message.dest] += message.envelope.received_at  # it need not reply to heartbeats
-    waits = [
-        (end - start, end, voter)
-        for voter in voters
-        for start, end in pairwise(sorted(times[voter]))
-    ]
-    wait, end, voter = max(waits, default=(0, 0, ""))
-    if wait <= MAX_ELECTION_TIMEOUT or any(node_faults(record.history)):
-        return
-    arrivals = [time for sent in record.messages if sent.dest == voter for time in sent.received_at]
-    count = sum(end - wait < time < end for time in arrivals)
-    if count >= MIN_OCCURRENCES:
-        details = {"start": end - wait, "wait": wait, "received": count}
-        yield Finding("no-election", "note", [voter], time=end, details=details)
+
+    for voter in voters:
+        for start, end in pairwise(sorted(times[voter])):
+            yield end - start, end, voter

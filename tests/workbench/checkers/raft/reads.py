@@ -52,5 +52,6 @@ class Reads:
                 continue
             write, write_ok = writes[count - 1]
             if self._clocks[read_ok.src].get(writer, 0) < write.time:
-                nodes, proof = [read_ok.src, writer], [write_ok, read, read_ok]
+                nodes = [read_ok.src, writer]
+                proof = [write_ok, read, read_ok]
                 yield violation("read-index", nodes, proof, client=read_ok.dest)

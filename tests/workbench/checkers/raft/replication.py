@@ -72,7 +72,8 @@ class LeaderLogs:
 
     def _check_predecessor(self, append: AppendEntries, index: int, term: int) -> Iterator[Finding]:
         """An entry has the same predecessor in every log."""
-        entry, prev_term = EntryId(term, index), append.terms[index - 1]
+        entry = EntryId(term, index)
+        prev_term = append.terms[index - 1]
         first = self._predecessors.setdefault(entry, ObservedTerm(prev_term, append))
         if first.term != prev_term:
             yield violation(
@@ -148,7 +149,8 @@ class FollowerLogs:
 
     def _check_up_to_date(self, vote: Message, campaign: RequestVote) -> Iterator[Finding]:
         """A node votes only for a candidate whose log is at least as up to date as its own."""
-        voter, end = vote.src, self._ends.get(vote.src)
+        voter = vote.src
+        end = self._ends.get(voter)
         if not end or end.proof.term >= campaign.term or campaign.last_entry >= end.last:
             return
         restarted = self._knowledge.restarted_between(end.proof, vote)
@@ -178,17 +180,18 @@ class FollowerLogs:
 
     def _on_ack(self, ack: AppendResult, append: AppendEntries) -> None:
         """Records that a follower has the entries that it acknowledges."""
-        # The follower may have accepted only a prefix of the entries, and any unknown integer field
-        # could be its next_index. Assume the shortest such prefix.
-        indices = filter(None, [ack.fields["last_log_index"], ack.fields["prev_log_index"]])
-        limits = (each - 1 for each in [*ack.extras.values(), *indices] if type(each) is int)
-        index = min([append.last_index, *limits])
-        if index > self._origin and index in append.terms and self._is_in_latest_term(ack):
-            acked, old = EntryId(append.terms[index], index), self._ends.get(ack.src)
-            if not old or not old.acked or (old.proof.term, old.acked) < (ack.term, acked):
-                last = EntryId(acked.term, index + self._index_offset)
-                self._ends[ack.src] = LogEnd(ack, last, acked)
-                self.has_seen_ack = True
+        index = _acknowledged_index(ack, append)
+        is_known_entry = index > self._origin and index in append.terms
+        if not (is_known_entry and self._is_in_latest_term(ack)):
+            return
+
+        acked = EntryId(append.terms[index], index)
+        old = self._ends.get(ack.src)
+        if old and old.acked and (old.proof.term, old.acked) >= (ack.term, acked):
+            return  # it has already acknowledged as much
+        last = EntryId(acked.term, index + self._index_offset)
+        self._ends[ack.src] = LogEnd(ack, last, acked)
+        self.has_seen_ack = True
 
     def _check_rejection(self, result: AppendResult, append: AppendEntries) -> Iterator[Finding]:
         """A follower must accept the entries that directly follow those it has acknowledged."""
@@ -201,9 +204,23 @@ class FollowerLogs:
             or len(append.envelope.received_at) > 1
         )
         if not may_have_other_cause:
-            proof = [*filter(None, [end.proof, end.late_append]), append, result]
+            proof = [message for message in (end.proof, end.late_append, append, result) if message]
             is_late = bool(end.late_append)
             yield violation("no-truncation", [result.src], proof, entry=end.acked, late=is_late)
+
+
+def _acknowledged_index(ack: AppendResult, append: AppendEntries) -> int:
+    """Returns the last index that an acknowledgement certainly covers.
+
+    The follower may have accepted only a prefix of the entries, and any unknown integer field could
+    be its next_index. This assumes the shortest such prefix.
+    """
+    next_indices = [append.last_index + 1]
+    next_indices += [value for value in ack.extras.values() if type(value) is int]
+    for name in "last_log_index", "prev_log_index":
+        if ack.fields[name]:  # 0 is the default
+            next_indices.append(ack.fields[name])
+    return min(next_indices) - 1
 
 
 def _heartbeats_check_log(messages: Sequence[Message]) -> bool:
@@ -222,19 +239,24 @@ def _index_offset(messages: Sequence[Message]) -> float:
     The offset can be inferred because a leader's first new entry directly follows the last entry
     that the leader reported in its RequestVote.
     """
-    last_entries, offsets = dict[tuple[int, str], EntryId](), set[float]()
+    last_entries: dict[tuple[int, str], EntryId] = {}  # by (term, candidate)
     for request in messages:
         if isinstance(request, RequestVote):
             last_entries[request.term, request.src] = request.last_entry
-    for append in messages:
-        if isinstance(append, AppendEntries) and (
-            last := last_entries.get((append.term, append.src))
-        ):
-            for index, term in append.terms.items():
-                if append.terms.get(index - 1, term) < term == append.term:
-                    offset = last.at - (index - 1)
-                    # An empty log may report index 0 even though its first entry will have index 0.
-                    offsets.add(offset if last.term > 0 else min(offset, 0))
+
+    offsets: set[float] = set()
+    appends = (message for message in messages if isinstance(message, AppendEntries))
+    for append in appends:
+        last = last_entries.get((append.term, append.src))
+        if not last:
+            continue
+        for index, term in append.terms.items():
+            prev_term = append.terms.get(index - 1, term)
+            is_first_new_entry = term == append.term and prev_term < term
+            if is_first_new_entry:
+                offset = last.at - (index - 1)
+                # An empty log may report index 0 even though its first entry will have index 0.
+                offsets.add(offset if last.term > 0 else min(offset, 0))
     return offsets.pop() if len(offsets) == 1 else UNKNOWN_INDEX
 
 
@@ -289,24 +311,13 @@ class Commits:
             self._entries_before.clear()
         if isinstance(message, AppendResult | Opaque):
             self._acked[message] = self._knowledge.delivered.get((message.dest, message.src))
+
         if isinstance(message, AppendEntries):
-            if message.entries:
-                self._latest_entries[message.src] = message
-            for index, term in message.terms.items():
-                yield from self._check_leader_completeness(message, index, term)
-                yield from self._on_entry(message, index, term)
+            yield from self._on_append(message)
         elif request := message.successful_request:
-            term = self._knowledge.latest_term[message.src]
-            if request.writes and self._elections.leader(term) == message.src:
-                self._replies[request] = WriteReply(term, message)
-                yield from self._check_reply(request)
-                yield from self._check_round_trip(request)
+            yield from self._on_success(request, message)
         elif message.writes:
-            if message.src not in self._nodes:
-                self._times_written.update(map(str, message.writes))
-                self._entries_before[message] = self._latest_entries.get(message.dest)
-            key = message.src + _without_ids(message.envelope.content)
-            self._requests[key] = None if key in self._requests else message
+            self._on_write(message)
 
     def on_receive(self, ack: Message) -> None:
         """Updates the highest index that a leader may commit when it receives an ack."""
@@ -316,6 +327,7 @@ class Commits:
             return
         matches = self._matches[acked.term]
         matches[ack.src] = max(acked, matches.get(ack.src, acked))  # acks may be reordered
+
         # An entry stored on every voter is safe even if it is from an earlier term (§5.4.2).
         on_all_voters = -math.inf
         if matches.keys() >= self._elections.voters - {ack.dest}:
@@ -324,14 +336,37 @@ class Commits:
         for followers, index in enumerate(indices, 1):
             self._committable[followers] = max(self._committable[followers], index, on_all_voters)
 
+    def _on_write(self, request: Message) -> None:
+        if request.src not in self._nodes:
+            self._times_written.update(map(str, request.writes))
+            self._entries_before[request] = self._latest_entries.get(request.dest)
+        key = request.src + _without_ids(request.envelope.content)
+        self._requests[key] = None if key in self._requests else request
+
+    def _on_append(self, append: AppendEntries) -> Iterator[Finding]:
+        if append.entries:
+            self._latest_entries[append.src] = append
+        for index, term in append.terms.items():
+            yield from self._check_leader_completeness(append, index, term)
+            yield from self._on_entry(append, index, term)
+
+    def _on_success(self, request: Message, reply: Message) -> Iterator[Finding]:
+        term = self._knowledge.latest_term[reply.src]
+        if request.writes and self._elections.leader(term) == reply.src:
+            self._replies[request] = WriteReply(term, reply)
+            yield from self._check_reply(request)
+            yield from self._check_round_trip(request)
+
     def _on_entry(self, append: AppendEntries, index: int, term: int) -> Iterator[Finding]:
         """Links a new entry to a request if the entry contains the request's body and sender."""
         if index == append.prev_index or EntryId(term, index) in self._seen_entries:
             return
         self._seen_entries.add(EntryId(term, index))
+
         entry = append.entries[index - append.prev_index - 1]
         senders = QUOTED_ID.findall(json.dumps(entry))
-        for key in sorted({sender + body for body in _objects(entry) for sender in senders}):
+        keys = {sender + body for body in _objects(entry) for sender in senders}
+        for key in sorted(keys):
             if request := self._requests.get(key):
                 position = index, term
                 self._positions[request] = min(position, self._positions.get(request, position))
@@ -345,11 +380,13 @@ class Commits:
         """
         if request not in self._replies or request not in self._positions:
             return
-        reply, (index, term) = self._replies[request], self._positions[request]
+        reply = self._replies[request]
+        index, term = self._positions[request]
         observed = self._leaders.logs[reply.term].get(index)
         if not observed or observed.term != term:
             return
         self._committed.setdefault(index, (term, reply))
+
         followers = len(self._elections.voters) // 2  # a majority, together with the leader
         is_committed = followers == 0 or index <= self._committable[followers]
         if not is_committed and term in self._elections.first_appends:
@@ -369,27 +406,43 @@ class Commits:
         was_leader = self._elections.first_appends[reply.term].time < request.time
         if not (changes_value and was_leader and request in self._entries_before):
             return
-        leader, matches = reply.message.src, self._matches[reply.term]
-        holders = {leader, *(n for n in matches if matches[n].entries_sent_at >= request.time)}
-        if 2 * len(holders) <= len(self._elections.voters):
-            nodes, proof = [leader, request.src], [request, reply.message]
+
+        leader = reply.message.src
+        holders = {leader}
+        for follower, match in self._matches[reply.term].items():
+            if match.entries_sent_at >= request.time:
+                holders.add(follower)
+        if self._is_minority(holders):
             yield violation(
-                "commit-before-reply", nodes, proof, case="minority", holders=sorted(holders)
+                "commit-before-reply",
+                [leader, request.src],
+                [request, reply.message],
+                case="minority",
+                holders=sorted(holders),
             )
-        elif (earlier := self._entries_before[request]) and earlier.term == reply.term:
+            return
+
+        earlier = self._entries_before[request]
+        if earlier and earlier.term == reply.term:
             # Committing the write also commits everything before it in the leader's log.
             for index, term in earlier.terms.items():
                 if index > self._leaders.origin:
                     self._committed.setdefault(index, (term, reply))
 
+    def _is_minority(self, nodes: Collection[str]) -> bool:
+        return 2 * len(nodes) <= len(self._elections.voters)
+
     def _premature_reply(self, reply: WriteReply, entry: EntryId, append: AppendEntries) -> Finding:
-        leader, matches = reply.message.src, self._matches[reply.term].items()
-        holders = {leader, *(node for node, match in matches if match.last_index >= entry.at)}
+        leader = reply.message.src
+        holders = {leader}
+        for follower, match in self._matches[reply.term].items():
+            if match.last_index >= entry.at:
+                holders.add(follower)
         return violation(
             "commit-before-reply",
             [leader, reply.message.dest],
             [append, reply.message],
-            case="minority" if 2 * len(holders) <= len(self._elections.voters) else "old-term",
+            case="minority" if self._is_minority(holders) else "old-term",
             entry=entry,
             holders=sorted(holders),
         )
