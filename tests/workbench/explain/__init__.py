@@ -52,12 +52,16 @@ def explain(record: Record) -> list[Finding]:
     """
     if record.unreadable_files:
         return outcomes.from_results(record.results)
-    findings = [finding for each in EXPLAINERS for finding in _run_safely(each, record)]
+    findings: list[Finding] = []
+    for explainer in EXPLAINERS:
+        findings += _run_safely(explainer, record)
+    return sorted(findings, key=_rank)
+
+
+def _rank(finding: Finding) -> tuple[int, bool]:
     # Bad luck must not hide another reason: --quiet prints only the first.
-    return sorted(
-        findings,
-        key=lambda each: (SEVERITIES.index(each.severity), each.details.get("case") == "bad-luck"),
-    )
+    is_bad_luck = finding.details.get("case") == "bad-luck"
+    return SEVERITIES.index(finding.severity), is_bad_luck
 
 
 def _run_safely(explainer: Explainer, record: Record) -> Iterator[Finding]:

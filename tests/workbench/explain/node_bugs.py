@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,7 +14,7 @@ from workbench.explain.timeouts import about_messages, carries
 from workbench.model import tracebacks
 from workbench.model.finding import Finding, Severity, merge_findings
 from workbench.model.history import shorten
-from workbench.model.journal import mask_numbers
+from workbench.model.journal import Envelope, mask_numbers
 from workbench.model.protocol import NOT_SUPPORTED, SERVICE_TYPES, Body
 from workbench.model.record import Call, Record
 from workbench.store import node_log
@@ -70,21 +70,23 @@ def errors_in_logs(folder: Path, abort: Finding | None = None) -> Iterator[Findi
             key = mask_numbers(failure.error), failure.place
             _, counts = groups.setdefault(key, (failure.error, Counter()))
             counts[log.stem] += 1
+
     for (_, location), (error, counts) in list(groups.items())[:MAX_LOGGED_ERRORS]:
         details = {"error": shorten(error), "location": location}
-        if not (abort and all(abort.details.get(name, "") == details[name] for name in details)):
+        is_abort = abort and all(abort.details.get(name, "") == details[name] for name in details)
+        if not is_abort:
             yield Finding("node-error", "note", list(counts), count=counts.total(), details=details)
 
 
 def unsupported_service_requests(record: Record) -> list[Finding]:
     """Reports requests whose type the receiving service does not support."""
-    return merge_findings(
-        _unsupported_request(Call(request), "cause", "service").with_details(
-            supported=list(SERVICE_TYPES[request.dest])
-        )
-        for request in record.messages
-        if request.dest in SERVICE_TYPES and request.type not in SERVICE_TYPES[request.dest]
-    )
+    findings = []
+    for request in record.messages:
+        supported = SERVICE_TYPES.get(request.dest)
+        if supported and request.type not in supported:
+            finding = _unsupported_request(Call(request), "cause", "service")
+            findings.append(finding.with_details(supported=list(supported)))
+    return merge_findings(findings)
 
 
 def unsupported_peer_requests(record: Record) -> list[Finding]:
@@ -117,14 +119,18 @@ def cas_type_mismatches(record: Record) -> list[Finding]:
         request = call.request
         if request.dest not in SERVICE_TYPES:
             continue
-        if match := CAS_ERROR_TEXT.fullmatch(str(_error_of(call).get("text"))):
-            actual, expected = match.groups()
-            digits = actual.strip('"')
-            if actual != expected and digits == expected.strip('"') and digits.isdecimal():
-                finding = about_messages("cas-type-mismatch", request.src, request, call.reply)
-                findings.append(
-                    finding.with_details(service=request.dest, expected=expected, actual=actual)
-                )
+        match = CAS_ERROR_TEXT.fullmatch(str(_error_of(call).get("text")))
+        if not match:
+            continue
+
+        actual, expected = match.groups()
+        digits = actual.strip('"')
+        differs_only_in_quotes = actual != expected and digits == expected.strip('"')
+        if differs_only_in_quotes and digits.isdecimal():
+            finding = about_messages("cas-type-mismatch", request.src, request, call.reply)
+            findings.append(
+                finding.with_details(service=request.dest, expected=expected, actual=actual)
+            )
     return merge_findings(findings)
 
 
@@ -132,8 +138,11 @@ def isolated_nodes(record: Record) -> Iterator[Finding]:
     """Reports nodes that need to share state but never communicate, directly or via a service."""
     nodes = record.options.node_ids
     must_share_state = len(nodes) > 1 and workload_of(record.options).is_stateful
-    if not (must_share_state and record.history and record.is_whole) or record.metadata.early_end:
+    if not must_share_state or record.metadata.early_end:
         return
+    if not (record.history and record.is_whole):
+        return
+
     links = {
         (message.src, message.dest)
         for message in record.between_servers
@@ -151,40 +160,61 @@ def message_storm(record: Record) -> Iterator[Finding]:
 
     If that message carries a client's request, the finding says so.
     """
-    operations, per_op = record.operation_count, record.messages_per_op or 0
-    messages = [message for message in record.between_servers if message.sent_at <= record.gap[0]]
+    gap_start, _ = record.gap
+    messages = [message for message in record.between_servers if message.sent_at <= gap_start]
     if not messages:
         return
+
+    (src, dest, payload), repeats = _most_repeated(messages)
+    seconds = (messages[-1].sent_at - messages[0].sent_at) / SECOND
+    max_repeats = max(STORM_PER_SECOND * seconds, STORM_PER_OPERATION * record.operation_count)
+    is_storm = repeats > max_repeats
+    per_op = record.messages_per_op or 0
+    details = {"per_op": per_op, "times": repeats, "output": shorten(payload)}
+
+    if record.is_node(dest) and (is_storm or repeats >= MIN_FORWARDS):
+        example = next(message for message in messages if message.payload == payload)
+        requests = list(_requests_carried_by(example, record))
+        # Clients may send equal requests, and each of them may be forwarded.
+        if requests and repeats > STORM_PER_OPERATION * len(requests):
+            details |= {"case": "forwarded", "type": requests[0].type}
+            yield Finding("message-storm", record.cause_or("note"), [src, dest], details=details)
+            return
+
+    if per_op <= STORM_PER_OPERATION:
+        return
+    if _is_flooded(record):
+        yield Finding("message-storm", record.cause_or("note"), [src, dest], details=details)
+    elif is_storm:
+        yield Finding("message-storm", "note", [src, dest], details=details)
+
+
+def _most_repeated(messages: Sequence[Envelope]) -> tuple[tuple[str, str, str], int]:
+    """Returns the most frequent (sender, receiver, payload), and how often it occurs."""
     # Replies to different requests are different messages, even if their payloads are equal.
     counts = Counter(
         (message.src, message.dest, message.payload, str(message.in_reply_to))
         for message in messages
     )
     (src, dest, payload, _), repeats = counts.most_common(1)[0]
-    duration = (messages[-1].sent_at - messages[0].sent_at) / SECOND
-    is_storm = repeats > max(STORM_PER_SECOND * duration, STORM_PER_OPERATION * operations)
+    return (src, dest, payload), repeats
 
-    per_second = per_op * operations * SECOND / max(record.metadata.end, SECOND)
-    # Load cannot cause a timeout in virtual time.
-    has_real_timeouts = record.metadata.unanswered and not record.options.simulate
-    is_flood = per_second > FLOOD_PER_SECOND and has_real_timeouts
-    details = {"per_op": per_op, "times": repeats, "output": shorten(payload)}
 
-    # Clients may send equal requests, and each of them may be forwarded.
-    example = next(message for message in messages if message.payload == payload)
-    requests = [
-        each
-        for each in record.messages
-        if (is_storm or repeats >= MIN_FORWARDS)
-        and record.is_node(dest)
-        and record.is_client(each.src)
+def _requests_carried_by(message: Envelope, record: Record) -> Iterator[Envelope]:
+    """Yields the clients' requests that a message between nodes contains."""
+    for request in record.messages:
+        if not record.is_client(request.src):
+            continue
         # A request that has only a type and a msg_id could equal one of the node's own.
-        and (len(each.content) > 2 or example.claimed_src == each.src)
-        and carries(example, each)
-    ]
-    if requests and repeats > STORM_PER_OPERATION * len(requests):
-        details |= {"case": "forwarded", "type": requests[0].type}
-        yield Finding("message-storm", record.cause_or("note"), [src, dest], details=details)
-    elif per_op > STORM_PER_OPERATION and (is_storm or is_flood):
-        severity = record.cause_or("note") if is_flood else "note"
-        yield Finding("message-storm", severity, [src, dest], details=details)
+        is_recognizable = len(request.content) > 2 or message.claimed_src == request.src
+        if is_recognizable and carries(message, request):
+            yield request
+
+
+def _is_flooded(record: Record) -> bool:
+    """Whether requests timed out while the servers sent more than real processes may handle."""
+    if record.options.simulate:  # load cannot cause a timeout in virtual time
+        return False
+    total = (record.messages_per_op or 0) * record.operation_count
+    per_second = total * SECOND / max(record.metadata.end, SECOND)
+    return per_second > FLOOD_PER_SECOND and bool(record.metadata.unanswered)

@@ -16,8 +16,9 @@ from workbench.model.history import (
     Op,
     client_events,
     error_code,
+    partitions,
 )
-from workbench.model.journal import show_json
+from workbench.model.journal import Envelope, show_json
 from workbench.model.protocol import (
     ERRORS,
     INDETERMINATE_PREFIX,
@@ -58,16 +59,23 @@ def verdict_reasons(record: Record) -> Iterator[Finding]:
         yield replace(finding, severity="reason")
         if finding.severity == "warning":
             yield Finding("strict-mode", "note")
+
+    findings = _checker_findings(record)
+    yield from findings[:MAX_REASONS]
+    if len(findings) > MAX_REASONS:
+        yield Finding("more-findings", "note")
+
+
+def _checker_findings(record: Record) -> list[Finding]:
+    """Returns the checker's findings that are worth reporting, most important first."""
+    metadata = record.metadata
     findings = [finding for finding in metadata.checker_findings if finding != metadata.violation]
     if metadata.violation or metadata.abort:
         # Drop findings that cite no events: they only reflect that the history is incomplete.
         findings = [finding for finding in findings if finding.events]
     if record.validity("stats") is False:  # `never_ok` reports this
         findings = [finding for finding in findings if finding.code != "no-ok-operations"]
-    findings.sort(key=lambda finding: (finding.severity != "reason", not finding.events))
-    yield from findings[:MAX_REASONS]
-    if len(findings) > MAX_REASONS:
-        yield Finding("more-findings", "note")
+    return sorted(findings, key=lambda finding: (finding.severity != "reason", not finding.events))
 
 
 def from_results(results: Results) -> list[Finding]:
@@ -94,12 +102,14 @@ def never_ok(record: Record) -> Iterator[Finding]:
     if not ok_kinds and len(kinds) != 1:
         yield _never_ok_finding(record, events, kind="")
         return
+
+    never_ok_kinds = kinds - ok_kinds - workload_of(record.options).may_all_fail
+    failing = never_ok_kinds & _failing_kinds(events)
+    only_rejected = never_ok_kinds - failing
     # A kind that was only rejected comes last, because --quiet prints only the first reason.
-    for kind in sorted(
-        kinds - ok_kinds - workload_of(record.options).may_all_fail,
-        key=lambda kind: (kind not in _failing_kinds(events), kind),
-    ):
+    for kind in sorted(failing) + sorted(only_rejected):
         yield _never_ok_finding(record, [op for op in events if op.f == kind], kind)
+
     if ok_kinds and record.results and not record.validity("availability"):
         details = {"ok_fraction": record.ok_fraction, "target": record.options.availability}
         yield Finding("low-availability", details=details | _failure_details(record, events))
@@ -107,11 +117,7 @@ def never_ok(record: Record) -> Iterator[Finding]:
 
 def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Finding:
     """Builds the "never-ok" finding for one kind of operation, or all kinds if `kind` is empty."""
-    calls = (record.last_call_of(op) for op in events if op.type in ("fail", "info"))
-    # Skip requests that the node understood and rejected: showing the expected reply would not
-    # help.
-    requests = (call.request for call in calls if call and not _was_refused(call))
-    request = next((request for request in requests if request.content), None)
+    request = _example_request(record, events)
     details = {
         "type": kind,
         "is_running": not record.metadata.end,
@@ -124,16 +130,30 @@ def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Findin
     return Finding("never-ok", events=[op.index for op in events[:2]], details=details)
 
 
+def _example_request(record: Record, events: Sequence[Op]) -> Envelope | None:
+    """Returns the first failed request for which it could help to show the expected reply."""
+    for op in events:
+        if op.type not in ("fail", "info"):
+            continue
+        call = record.last_call_of(op)
+        # A node that refuses a request has understood it.
+        if call and call.request.content and not _was_refused(call):
+            return call.request
+    return None
+
+
 def unlucky_kinds(record: Record) -> set[str]:
     """Returns the kinds of operation that never succeeded in a lin-kv run, possibly by chance.
 
     That requires every operation of the run to have succeeded or been rejected, and the checker to
     have found that a correct store could have done the same.
     """
+    if record.options.workload != "lin-kv" or record.validity("stats") is not False:
+        return set()
+    if any(finding.code != "no-ok-operations" for finding in record.metadata.checker_findings):
+        return set()
     events = client_events(record.history)
-    doubts = {each.code for each in record.metadata.checker_findings}
-    is_checked = record.options.workload == "lin-kv" and record.validity("stats") is False
-    if not is_checked or doubts - {"no-ok-operations"} or _failing_kinds(events):
+    if _failing_kinds(events):
         return set()
     return {op.f for op in events} - {op.f for op in events if op.type == "ok"}
 
@@ -156,31 +176,35 @@ def no_majority(record: Record) -> Iterator[Finding]:
 
     Applies only if the run has too few successful operations to be valid.
     """
-    options, workload = record.options, workload_of(record.options)
+    options = record.options
+    workload = workload_of(options)
     needs_majority = workload.is_linearizable or workload.supports("txn")
     is_unexcused = record.validity("stats") or options.availability is not None
     if record.metadata.early_end or is_unexcused or not needs_majority:
         return
-    # A partition starts with two events, which hold its kind and its grudge, and stops with two.
-    events = [op for op in record.history if op.f in ("start-partition", "stop-partition")]
-    spans = {
-        range(start.time, stop.time): kind.value.name
-        for kind, start, stop in zip(events[::4], events[1::4], events[2::4], strict=False)
-        if not _allows_majority(start.value[1], options.node_ids)
-    }
-    # If an operation succeeded during such a partition, the nodes do not depend on a majority.
-    successes = (op for op in record.operations.values() if op.type == "ok")
-    has_served = any(op.start in span and op.end in span for op in successes for span in spans)
+
+    blocking = [
+        partition
+        for partition in partitions(record.history, record.metadata.end)
+        if not _allows_majority(partition.grudge, options.node_ids)
+    ]
+    periods = [partition.period for partition in blocking]
+    if any(_has_success_within(record, period) for period in periods):
+        return  # the nodes do not depend on a majority
+
     # The last partition stays in place after the time limit, until the clients have stopped.
     limit = record.metadata.start + int(options.time_limit * SECOND)
-    duration = sum(len(range(span.start, min(span.stop, limit))) for span in spans)
-    if duration > MIN_NO_MAJORITY_FRACTION * options.time_limit * SECOND and not has_served:
-        details = {
-            "duration": duration,
-            "time_limit": options.time_limit,
-            "kinds": sorted({*spans.values()}),
-        }
+    periods = [range(period.start, min(period.stop, limit)) for period in periods]
+    duration = sum(map(len, periods))
+    if duration > MIN_NO_MAJORITY_FRACTION * options.time_limit * SECOND:
+        kinds = sorted({partition.kind for partition in blocking})
+        details = {"duration": duration, "time_limit": options.time_limit, "kinds": kinds}
         yield Finding("no-majority", "cause", details=details)
+
+
+def _has_success_within(record: Record, period: range) -> bool:
+    successes = (op for op in record.operations.values() if op.type == "ok")
+    return any(op.start in period and op.end in period for op in successes)
 
 
 def _allows_majority(grudge: Mapping[str, Container[str]], nodes: Sequence[str]) -> bool:
@@ -189,7 +213,11 @@ def _allows_majority(grudge: Mapping[str, Container[str]], nodes: Sequence[str])
     def is_linked(a: str, b: str) -> bool:
         return a not in grudge.get(b, ()) and b not in grudge.get(a, ())
 
-    return any(2 * sum(is_linked(node, peer) for peer in nodes) > len(nodes) for node in nodes)
+    for node in nodes:
+        reachable = [peer for peer in nodes if is_linked(node, peer)]
+        if 2 * len(reachable) > len(nodes):
+            return True
+    return False
 
 
 def no_link_cut(record: Record) -> Iterator[Finding]:
@@ -197,13 +225,20 @@ def no_link_cut(record: Record) -> Iterator[Finding]:
     options = record.options
     if "partition" not in options.nemesis or record.metadata.early_end:
         return
-    # A partition starts with two events, which hold its kind and its grudge.
-    starts = [op.value for op in record.history if op.f == "start-partition"]
-    if not any(peers for _, grudge in starts[1::2] for peers in grudge.values()):
-        kinds = sorted({kind.name for kind in starts[::2]})
-        case = "one-node" if options.node_count == 1 else "empty" if kinds else "not-started"
-        details = {"case": case, "kinds": kinds, "node_count": options.node_count}
-        yield Finding("no-link-cut", "note", details=details)
+    kinds = set()
+    for partition in partitions(record.history, record.metadata.end):
+        if any(partition.grudge.values()):
+            return
+        kinds.add(partition.kind)
+
+    if options.node_count == 1:
+        case = "one-node"
+    elif kinds:
+        case = "empty"
+    else:
+        case = "not-started"
+    details = {"case": case, "kinds": sorted(kinds), "node_count": options.node_count}
+    yield Finding("no-link-cut", "note", details=details)
 
 
 def never_ok_so_far(record: Record) -> list[Finding]:

@@ -50,7 +50,7 @@ def message_before_init(record: Record) -> Iterator[Finding]:
 
 def unanswered_requests(record: Record) -> list[Finding]:
     """Reports, for each timeout that affected the verdict, the first cause that can be proven."""
-    causes = (_cause(record, *timeout) for timeout in _critical_timeouts(record))
+    causes = (_cause(record, timeout, request) for timeout, request in _critical_timeouts(record))
     return [_check_logs(record, cause) for cause in merge_findings(filter(None, causes))]
 
 
@@ -67,36 +67,59 @@ def traced_request(record: Record) -> Iterator[Finding]:
 
     Reports nothing if a valid run with faults has only a few timeouts, because those are expected.
     """
-    timeouts, silent = record.unanswered, _silent_nodes(record)
-    is_expected = record.options.nemesis and record.valid and not silent
-    are_few = len(timeouts) <= MAX_FAILURE_FRACTION * len(client_events(record.history)) / 2
-    if not timeouts or (is_expected and are_few) or record.metadata.early_end:
+    if not record.unanswered or record.metadata.early_end:
         return
-    counts = Counter(each.payload for each in record.messages if record.is_client(each.src))
+    silent = _silent_nodes(record)
+    operation_count = len(client_events(record.history)) / 2
+    are_few = len(record.unanswered) <= MAX_FAILURE_FRACTION * operation_count
+    are_expected = record.options.nemesis and record.valid and not silent
+    if are_few and are_expected:
+        return
 
-    def rank(timeout: RequestTimeout, request: Envelope) -> tuple[bool, bool, int]:
-        """Prefers a silent node, while it ran, and then a payload that is hard to confuse."""
-        is_silent = request.dest in [*silent.get(None, ()), *silent.get(request.type, ())]
-        stop = is_silent and _first_stop(record, request.dest, request.sent_at, timeout.time)
-        return not is_silent, bool(stop), counts[request.payload]
-
-    timeout, call = min(timeouts, key=lambda pair: rank(pair[0], pair[1].request))
-    request = call.request
-    route = _route(record, request, timeout.time)
-    cause = None if unanswered_requests(record) else _cause(record, timeout, request)
+    timeout, call = _clearest_timeout(record, silent)
+    route = _route(record, call.request, timeout.time)
+    is_forwarded = len(route) > 1
+    cause = None if unanswered_requests(record) else _cause(record, timeout, call.request)
     # Give one account: the route of a forwarded request already shows the reply that it stalled on.
-    if cause and not (cause.code == "stalled-handler" and len(route) > 1):
+    if cause and not (is_forwarded and cause.code == "stalled-handler"):
         yield replace(_check_logs(record, cause), severity="note")
         if cause.code in ("node-unavailable", "stalled-handler"):  # the request went no further
             return
+    yield _route_note(call, route, timeout)
+
+
+def _clearest_timeout(
+    record: Record, silent: Mapping[str | None, set[str]]
+) -> tuple[RequestTimeout, Call]:
+    """Prefers a silent node, while it ran, and then a payload that is hard to confuse."""
+    requests = (message for message in record.messages if record.is_client(message.src))
+    counts = Counter(request.payload for request in requests)
+
+    def rank(unanswered: tuple[RequestTimeout, Call]) -> tuple[bool, bool, int]:
+        timeout, call = unanswered
+        request = call.request
+        node = request.dest
+        is_silent = node in silent.get(None, ()) or node in silent.get(request.type, ())
+        is_excused = is_silent and _was_stopped(record, timeout, request)
+        return not is_silent, is_excused, counts[request.payload]
+
+    return min(record.unanswered, key=rank)
+
+
+def _route_note(call: Call, route: list[Envelope], timeout: RequestTimeout) -> Finding:
+    """Lists the messages that carried a request, and says what became of the last one."""
+    messages = [*route, call.reply] if call.reply else route
+    last = messages[-1]
     if call.reply:
-        route.append(call.reply)
-    last = route[-1]
-    case = (
-        "late" if call.reply else "delivered" if _arrival(last) <= timeout.time else "undelivered"
-    )
-    finding = about_messages("unanswered-request", last.dest, *route, case=case)
-    yield replace(finding, severity="note").with_details(client=request.src, type=request.type)
+        case = "late"
+    elif _arrival(last) <= timeout.time:
+        case = "delivered"
+    else:
+        case = "undelivered"
+
+    details = {"case": case, "client": call.request.src, "type": call.request.type}
+    finding = about_messages("unanswered-request", last.dest, *messages)
+    return replace(finding, severity="note", details=details)
 
 
 def _silent_nodes(record: Record) -> dict[str | None, set[str]]:
@@ -105,25 +128,40 @@ def _silent_nodes(record: Record) -> dict[str | None, set[str]]:
     A node that never replied to any operation is listed only under None. Any other needs several
     timeouts of a type while it was neither down nor paused.
     """
-    clients = set(record.metadata.clients)  # excludes the clients that only set up the nodes
-    calls = (call for call in record.calls.values() if call.request.src in clients)
-    answered = {(call.request.dest, call.request.type) for call in calls if call.reply}
-    responsive = {node for node, _ in answered}
-    late = (each for each in record.metadata.live_findings if each.code == "late-reply-after-pause")
-    responsive.update(*(each.nodes for each in late))  # such a reply is not in the journal
-    ignored = Counter(
-        (call.request.dest, call.request.type)
-        for timeout, call in record.unanswered
-        if (call.request.dest, call.request.type) not in answered
-        and not _first_stop(record, call.request.dest, call.request.sent_at, timeout.time)
-    )
+    gap_start, _ = record.gap
+    if gap_start < math.inf:
+        return {}  # the journal may have evicted the replies
+    answered = _answered_types(record)
+
+    ignored: Counter[tuple[str, str]] = Counter()
+    for timeout, call in record.unanswered:
+        node, type = call.request.dest, call.request.type
+        if type not in answered.get(node, ()) and not _was_stopped(record, timeout, call.request):
+            ignored[node, type] += 1
+
     silent = defaultdict[str | None, set[str]](set)
-    for request in (call.request for _, call in record.unanswered):
-        if request.dest not in responsive:
-            silent[None].add(request.dest)
-        elif ignored[request.dest, request.type] >= MIN_TIMEOUTS_OF_A_TYPE:
-            silent[request.type].add(request.dest)
-    return silent if record.gap[0] == math.inf else {}
+    for _timeout, call in record.unanswered:
+        node, type = call.request.dest, call.request.type
+        if node not in answered:
+            silent[None].add(node)
+        elif ignored[node, type] >= MIN_TIMEOUTS_OF_A_TYPE:
+            silent[type].add(node)
+    return silent
+
+
+def _answered_types(record: Record) -> dict[str, set[str]]:
+    """Maps each node at which an operation got a reply to the types of those requests."""
+    answered: dict[str, set[str]] = {}
+    clients = set(record.metadata.clients)  # excludes the clients that only set up the nodes
+    for call in record.calls.values():
+        if call.reply and call.request.src in clients:
+            answered.setdefault(call.request.dest, set()).add(call.request.type)
+
+    for finding in record.metadata.live_findings:
+        if finding.code == "late-reply-after-pause":  # not in the journal, so its type is unknown
+            for node in finding.nodes:
+                answered.setdefault(node, set())
+    return answered
 
 
 def _route(record: Record, request: Envelope, end: int) -> list[Envelope]:
@@ -141,17 +179,21 @@ def _route(record: Record, request: Envelope, end: int) -> list[Envelope]:
             reached_at[message.dest] = _arrival(message)
             call = record.calls.get(message.id)
             hops[message.dest] = [message, call.reply] if call and call.reply else [message]
-    messages = {each.id: each for hop in hops.values() for each in hop if each.sent_at <= end}
-    return [request, *(messages[id] for id in sorted(messages))]
+
+    by_id = {message.id: message for hop in hops.values() for message in hop}
+    in_time = [message for message in by_id.values() if message.sent_at <= end]
+    return [request, *sorted(in_time, key=lambda message: message.id)]
 
 
 def carries(message: Envelope, request: Envelope) -> bool:
     """Whether a message contains a request, as it does if it forwards that request."""
-    # A relay may replace the msg_id, but a type alone would match unrelated messages.
+    # A relay may replace the msg_id.
     fields = {name: value for name, value in request.content.items() if name != "msg_id"}
-    return bool(fields) and _contains(
-        message.content, fields if len(fields) > 1 else request.content
-    )
+    if not fields:
+        return False
+    if len(fields) == 1:  # a type alone would match unrelated messages
+        return _contains(message.content, request.content)
+    return _contains(message.content, fields)
 
 
 def _contains(value: Any, fields: Mapping[str, Any]) -> bool:
@@ -162,15 +204,27 @@ def _contains(value: Any, fields: Mapping[str, Any]) -> bool:
 
 
 def _cause(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
-    checks = _misaddressed_reply, _stuck_stdout, _unread_stdin, _unavailable_node, _stalled_handler
-    cause = next(filter(None, (check(record, timeout, request) for check in checks)), None)
-    if cause and cause.code in ("stdin-unread", "stalled-handler"):
-        # Any later reply shows that a node reads again, but not that a stalled handler went on.
-        calls = (
-            record.calls.values() if cause.code == "stdin-unread" else [record.calls[request.id]]
-        )
-        if replied_at := _next_reply(record, request.dest, calls, timeout.time):
-            return _silence(record, timeout, request, replied_at)
+    """Returns the first cause of a timeout that the record proves, if any."""
+    cause = (
+        _misaddressed_reply(record, timeout, request)
+        or _stuck_stdout(record, timeout, request)
+        or _unread_stdin(record, timeout, request)
+        or _unavailable_node(record, timeout, request)
+        or _stalled_handler(record, timeout, request)
+    )
+    if not cause:
+        return None
+
+    # Any later reply shows that a node reads again, but not that a stalled handler went on.
+    calls: Iterable[Call]
+    if cause.code == "stdin-unread":
+        calls = record.calls.values()
+    elif cause.code == "stalled-handler":
+        calls = [record.calls[request.id]]
+    else:
+        return cause
+    if replied_at := _next_reply(record, request.dest, calls, timeout.time):
+        return _silence(record, timeout, request, replied_at)
     return cause
 
 
@@ -180,7 +234,8 @@ def _check_logs(record: Record, cause: Finding) -> Finding:
     An error may have ended the thread that was to read or to reply. So a hint that names another
     reason for the silence appears only if the logs are clean.
     """
-    nodes = {*cause.nodes, *(link["node"] for link in cause.details.get("chain", []))}
+    chain = cause.details.get("chain", [])
+    nodes = set(cause.nodes) | {link["node"] for link in chain}
     until = cause.details.get("until", math.inf) / SECOND
     logs = (log for log in record.folder.glob("node-logs/*.log") if log.stem in nodes)
     lines = (text for log in logs for time, text in node_log.read(log) if time <= until)
@@ -190,17 +245,21 @@ def _check_logs(record: Record, cause: Finding) -> Finding:
 def _next_reply(record: Record, node: str, calls: Iterable[Call], start: int) -> int | None:
     """Returns when one of the calls to a node was next answered, unless the node was stopped."""
     times = [call.reply.sent_at for call in calls if call.reply and call.request.dest == node]
-    if (end := record.metadata.violation) and end.code == "late-reply" and node in end.nodes:
+    violation = record.metadata.violation
+    if violation and violation.code == "late-reply" and node in violation.nodes:
         times.append(record.metadata.end)  # that reply is not in the journal
-    time = min((time for time in times if time >= start), default=None)
-    return None if time is None or _first_stop(record, node, start, time) else time
+
+    replied_at = min((time for time in times if time >= start), default=None)
+    if replied_at is None or _first_stop(record, node, start, replied_at):
+        return None
+    return replied_at
 
 
 def _silence(
     record: Record, timeout: RequestTimeout, request: Envelope, replied_at: int
 ) -> Finding | None:
     """Reports that a node which did reply again had sent nothing while a request timed out."""
-    times = [each.sent_at for each in record.sent_by(request.dest, 0, replied_at)]
+    times = [message.sent_at for message in record.sent_by(request.dest, 0, replied_at)]
     start = max((time for time in times if time < timeout.time), default=0)
     end = min((time for time in times if time >= timeout.time), default=replied_at)
     finding = about_messages("node-unavailable", request.dest, request, case="silent")
@@ -221,7 +280,8 @@ def _critical_timeouts(record: Record) -> Iterator[tuple[RequestTimeout, Envelop
     events = client_events(record.history)
     ok_kinds = {op.f for op in events if op.type == "ok"}
     for op in events:
-        if op.type in ("fail", "info") and (op.f not in ok_kinds or op.extra("final?")):
+        is_critical = op.f not in ok_kinds or op.extra("final?")
+        if is_critical and op.type in ("fail", "info"):
             call = record.last_call_of(op)
             if call and call.request.id in timeouts:
                 yield timeouts[call.request.id]
@@ -266,11 +326,29 @@ def _stuck_stdout(record: Record, timeout: RequestTimeout, request: Envelope) ->
 
 
 def _unread_stdin(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
-    """Detects a node that did not read its stdin between the request's arrival and its timeout.
+    """Detects a node that did not read its stdin between the request's arrival and its timeout."""
+    chain = _blocked_nodes(record, timeout, request)
+    if not chain:
+        return None
+    if request.type == "init":
+        case = "starting"
+    elif "peer" in chain[0]:
+        case = "waiting"
+    else:
+        case = None
+    return about_messages(
+        "stdin-unread", request.dest, request, case=case, chain=chain, until=timeout.time
+    )
 
-    If the node is waiting for a reply from a peer, the peer is checked in the same way. The
-    finding's "chain" has one map per blocked node. Each map holds the time of the node's last read,
-    the request that the node sent at that time (if any), and whether that request was answered.
+
+def _blocked_nodes(
+    record: Record, timeout: RequestTimeout, request: Envelope
+) -> list[dict[str, Any]]:
+    """Returns a map for each node that was not reading stdin, starting at the request's receiver.
+
+    If a node is waiting for a reply from a peer, the peer is checked in the same way. Each map
+    holds the time of the node's last read, the request that the node sent at that time (if any),
+    and whether that request was answered.
     """
     arrival = request.received_at[0] if request.received_at else timeout.time
     chain: dict[str, dict[str, Any]] = {}
@@ -282,21 +360,17 @@ def _unread_stdin(record: Record, timeout: RequestTimeout, request: Envelope) ->
         if _first_stop(record, node, arrival, timeout.time):
             break
         chain[node] = {"node": node, "since": since}
+
         call = _last_call(record, node, 0, timeout.time)
         if not call or abs(call.request.sent_at - since) > PIPE_LAG:
             break
-        peer, is_answered = call.request.dest, call.is_answered(timeout.time)
+        peer = call.request.dest
+        is_answered = call.is_answered(timeout.time)
         chain[node] |= {"peer": peer, "request": call.request.excerpt, "answered": is_answered}
         if is_answered:
             break
         node = peer
-    if not chain:
-        return None
-    links = list(chain.values())
-    case = "starting" if request.type == "init" else "waiting" if "peer" in links[0] else None
-    return about_messages(
-        "stdin-unread", request.dest, request, case=case, chain=links, until=timeout.time
-    )
+    return list(chain.values())
 
 
 def _unavailable_node(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
@@ -323,23 +397,15 @@ def _stalled_handler(record: Record, timeout: RequestTimeout, request: Envelope)
     """
     node = request.dest
     deadline = timeout.time - PIPE_LAG
-    if _arrival(request) > deadline or _first_stop(record, node, request.sent_at, timeout.time):
+    if _arrival(request) > deadline or _was_stopped(record, timeout, request):
         return None
     call = _last_call(record, node, request.sent_at, timeout.time)
     if not (call and call.reply and call.is_answered(deadline)):
         return None
-    since = request.sent_at - (timeout.time - request.sent_at)  # earlier requests have timed out
-    others = (
-        other
-        for other in record.calls.values()
-        if other.request.dest == node
-        and since < other.request.sent_at <= call.request.sent_at
-        and record.is_client(other.request.src)
-        and other.request is not request
-        and not other.is_answered(request.sent_at)
-    )
-    if any(others) and call.request not in _route(record, request, timeout.time):
+    is_ambiguous = _has_other_request(record, timeout, request, until=call.request.sent_at)
+    if is_ambiguous and call.request not in _route(record, request, timeout.time):
         return None
+
     finding = about_messages("stalled-handler", node, request, call.request, call.reply)
     return finding.with_details(
         type=request.type,
@@ -347,6 +413,21 @@ def _stalled_handler(record: Record, timeout: RequestTimeout, request: Envelope)
         received_at=call.reply.received_at[0],
         until=timeout.time,
     )
+
+
+def _has_other_request(
+    record: Record, timeout: RequestTimeout, request: Envelope, until: int
+) -> bool:
+    """Whether another client's request was pending at the node between this one and `until`."""
+    client_timeout = timeout.time - request.sent_at
+    since = request.sent_at - client_timeout  # earlier requests have timed out
+    for call in record.calls.values():
+        other = call.request
+        if other is request or other.dest != request.dest or not record.is_client(other.src):
+            continue
+        if since < other.sent_at <= until and not call.is_answered(request.sent_at):
+            return True
+    return False
 
 
 def _arrival(message: Envelope) -> float:
@@ -361,6 +442,11 @@ def _last_call(record: Record, node: str, start: int, end: int) -> Call | None:
     """
     messages = record.sent_by(node, start, end)
     return record.calls.get(messages[-1].id) if messages else None
+
+
+def _was_stopped(record: Record, timeout: RequestTimeout, request: Envelope) -> bool:
+    """Whether a request's receiver was down or paused at any time while the client waited."""
+    return _first_stop(record, request.dest, request.sent_at, timeout.time) is not None
 
 
 def _first_stop(record: Record, node: str, start: int, end: int) -> tuple[int, str] | None:
