@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable
 from html.parser import HTMLParser
 from pathlib import Path
@@ -27,7 +28,13 @@ from workbench.report.html import page
 from workbench.report.html.diagram import message_diagram
 from workbench.report.summary import results_map
 from workbench.store.history import to_edn
-from workbench.store.run_files import METADATA_FILE, read_run, write_results, write_run
+from workbench.store.run_files import (
+    COUNTEREXAMPLE_FOLDER,
+    METADATA_FILE,
+    read_run,
+    write_results,
+    write_run,
+)
 
 HOSTILE = "</title></style><script>alert(1)</script><img src=x onerror='alert(2)'>\"&"
 HEADINGS = [
@@ -211,6 +218,24 @@ def test_message_to_several_nodes_has_one_label() -> None:
     ]
     drawing = message_diagram(sent)
     assert (drawing.count('class="label"'), drawing.count('class="arrow"')) == (1, 3)
+
+
+@pytest.mark.parametrize(("length", "x"), [(10, "75.00%"), (150, "25.00%")])
+def test_label_that_would_cover_the_timestamps_moves_to_the_receiver(length: int, x: str) -> None:
+    type = "a" * length
+    message = Envelope(0, "n1", "n0", 0, type, json.dumps({"type": type}), [MILLISECOND])
+    assert re.findall(r'<text x="(\S+)"[^>]* class="label"', message_diagram([message])) == [x]
+
+
+def test_unreadable_counterexample_is_omitted(tmp_path: Path) -> None:
+    write_history(tmp_path, operations(5))
+    add_messages(tmp_path)
+    counterexample = tmp_path / COUNTEREXAMPLE_FOLDER
+    counterexample.mkdir()
+    write_history(counterexample, operations(1))
+    (counterexample / METADATA_FILE).write_text("{")
+    page.write(tmp_path)
+    assert Page(tmp_path).headings == HEADINGS
 
 
 def test_stored_run_has_the_same_findings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,7 +24,14 @@ from workbench.model.options import Options
 from workbench.model.record import Metadata, Record
 from workbench.report import witness
 from workbench.report.diagnostics import render
-from workbench.report.trace import Line, build_trace, format_failure, format_message, format_trace
+from workbench.report.trace import (
+    Line,
+    build_trace,
+    failed_operation_trace,
+    format_failure,
+    format_message,
+    format_trace,
+)
 from workbench.run.runner import check_run
 
 # Sender, receiver, times of sending and arrival in ms (0 if it never arrives), body, and the fault
@@ -370,6 +377,18 @@ def test_one_timeout_among_thousands_shows_in_the_share_and_in_the_trace(tmp_pat
     (marked,) = (line.split()[1:] for line in lines if line.startswith("▶"))
     assert marked == [seconds(dropped.sent_at), dropped.src, "→", "n0", "generate"]
     assert any("omitted" in line for line in lines)
+
+
+def test_failed_operation_whose_request_left_the_journal_has_no_trace(tmp_path: Path) -> None:
+    history = [Op(0, "invoke", "echo", "a", 0, 0), Op(0, "info", "echo", "a", 9 * MILLISECOND, 1)]
+    request, gossip = envelopes(
+        ("c1", "n0", 1, 2, {"type": "echo", "msg_id": 1}, ""),
+        ("n0", "n1", 3, 4, {"type": "gossip"}, ""),
+    )
+    metadata = Metadata(clients=["c1", "c1"], requests=[-1, request.id])
+    run = Record(options("-w echo"), tmp_path, history, Journal([request, gossip]), metadata)
+    assert failed_operation_trace(run)
+    assert not failed_operation_trace(replace(run, journal=Journal([gossip])))
 
 
 HOLDS_ONE_REPLY = """
