@@ -24,6 +24,7 @@ from workbench.explain.outcomes import unlucky_kinds
 from workbench.model.finding import Finding
 from workbench.model.history import (
     MAX_EXCERPT_CHARS,
+    Op,
     client_events,
     is_served,
     node_faults,
@@ -52,29 +53,39 @@ class Line(NamedTuple):
     weight: float  # relevance to the failure; infinite for a line marked with ▶
     type: str = "event"
 
+    @property
+    def is_marked(self) -> bool:
+        return self.weight == math.inf
+
 
 def build_trace(record: Record) -> list[Line]:
     """Returns all lines of a run's trace. A message to several nodes takes a single line."""
-
-    def appearance(line: Line) -> tuple[object, ...]:
-        return seconds(line.time), line.names[0], line.text, line.weight == math.inf
-
     end = witness.end(record)
     faults = [
         _event(time, node, change)
         for time, node, change in node_faults(record.history)
         if time <= end
     ]
-    lines: list[Line] = []
-    for line in sorted([*_MessageLines(record), *faults, *network_events(record)]):
+    lines = sorted([*_MessageLines(record), *faults, *network_events(record)])
+    return _merge_broadcasts(lines)
+
+
+def _merge_broadcasts(lines: Sequence[Line]) -> list[Line]:
+    """Merges consecutive lines that look the same except for their receivers."""
+
+    def appearance(line: Line) -> tuple[object, ...]:
+        return seconds(line.time), line.names[0], line.text, line.is_marked
+
+    merged = list(lines[:1])
+    for line in lines[1:]:
+        last = merged[-1]
         receivers = line.names[1:]
-        last = lines[-1] if lines else None
-        if last and appearance(last) == appearance(line) and set(receivers).isdisjoint(last.names):
+        if appearance(last) == appearance(line) and set(receivers).isdisjoint(last.names):
             weight = max(last.weight, line.weight)
-            lines[-1] = last._replace(names=last.names + receivers, weight=weight)
+            merged[-1] = last._replace(names=last.names + receivers, weight=weight)
         else:
-            lines.append(line)
-    return lines
+            merged.append(line)
+    return merged
 
 
 def format_failure(record: Record) -> list[str]:
@@ -91,41 +102,60 @@ def format_failure(record: Record) -> list[str]:
 def failed_operation_trace(record: Record) -> list[Line]:
     """Returns a trace of all messages that were sent during one failed operation, which is marked.
 
-    Operations of a kind (:f) that never succeeded are preferred, and then those that were not just
-    rejected. Among the candidates, this picks the first whose trace fits into MAX_LINES, or else
-    the one with the fewest messages. A kind that possibly failed by chance gets no trace.
+    Of the `_traceable_failures`, those that were not just rejected are preferred. Among them, this
+    picks the first whose trace fits into MAX_LINES, or else the one with the fewest messages.
     """
-    exempt_kinds, unlucky = workload_of(record.options).may_all_fail, unlucky_kinds(record)
-    events = [op for op in client_events(record.history) if op.f not in exempt_kinds]
-    ok_kinds = {op.f for op in events if op.type == "ok"}
-    failed = [op for op in events if op.type in ("fail", "info")]
     times = [message.sent_at for message in record.messages]
-    candidates = {}  # the messages, by the index of the completion
-    for completion in [op for op in failed if op.f not in ok_kinds] or failed:
+
+    def messages_during(completion: Op) -> list[Envelope]:
         start = record.operations[completion.index].start
-        first, last = bisect_left(times, start), bisect_right(times, completion.time)
-        if first < last and completion.f not in unlucky:
-            candidates[completion.index] = record.messages[first:last]
-    index = min(
-        candidates,
-        key=lambda index: (is_served(record.events[index]), max(len(candidates[index]), MAX_LINES)),
-        default=None,
-    )
-    if index is None or not (call := record.last_call_of(record.events[index])):
+        return record.messages[bisect_left(times, start) : bisect_right(times, completion.time)]
+
+    def rank(completion: Op) -> tuple[bool, int]:
+        excess_messages = max(0, len(messages_during(completion)) - MAX_LINES)
+        return is_served(completion), excess_messages
+
+    candidates = [op for op in _traceable_failures(record) if messages_during(op)]
+    if not candidates:
         return []
+    chosen = min(candidates, key=rank)
+    call = record.last_call_of(chosen)
+    if not call:
+        return []
+
     # As the witness of the first reason, the operation is never folded or omitted.
-    reason = Finding(
-        "low-availability", messages=[it.id for it in (call.request, call.reply) if it]
-    )
+    ids = [message.id for message in (call.request, call.reply) if message]
+    reason = Finding("low-availability", messages=ids)
     metadata = replace(record.metadata, checker_findings=[reason])
-    return build_trace(replace(record, journal=Journal(candidates[index]), metadata=metadata))
+    excerpt = replace(record, journal=Journal(messages_during(chosen)), metadata=metadata)
+    return build_trace(excerpt)
+
+
+def _traceable_failures(record: Record) -> list[Op]:
+    """Returns the completions of the unsuccessful operations that are worth a trace.
+
+    If some kinds (:f) of operation never succeeded, only those count. A kind that is allowed to
+    fail every time, or that possibly failed by chance, gets no trace.
+    """
+    exempt_kinds = workload_of(record.options).may_all_fail
+    events = [op for op in client_events(record.history) if op.f not in exempt_kinds]
+    failed = [op for op in events if op.type in ("fail", "info")]
+
+    ok_kinds = {op.f for op in events if op.type == "ok"}
+    never_ok = [op for op in failed if op.f not in ok_kinds]
+    preferred = never_ok or failed
+
+    unlucky = unlucky_kinds(record)
+    return [op for op in preferred if op.f not in unlucky]
 
 
 def format_trace(lines: Sequence[Line]) -> list[str]:
     """Lays out a trace in columns. Beyond MAX_LINES, the least relevant lines are omitted."""
     kept = heaviest([line.weight for line in lines], MAX_LINES)
     width = max((len(_route(lines[position])) for position in kept), default=0)
-    rows, last_time = [], ""
+
+    rows = []
+    last_time = ""
     for is_kept, positions in groupby(range(len(lines)), lambda position: position in kept):
         group = [lines[position] for position in positions]
         if not is_kept:
@@ -133,8 +163,9 @@ def format_trace(lines: Sequence[Line]) -> list[str]:
             rows.append(f"        ... {len(group)} omitted: {', '.join(name for name, _ in types)}")
             continue
         for line in group:
-            mark, time = MARK if line.weight == math.inf else " ", seconds(line.time)
-            label = time if time != last_time or mark == MARK else ""
+            mark = MARK if line.is_marked else " "
+            time = seconds(line.time)
+            label = time if time != last_time or line.is_marked else ""
             rows.append(f"{mark}{label:>7}  {_route(line):{width}}  {line.text}")
             last_time = time
     return rows
@@ -159,6 +190,7 @@ class _MessageLines:
             if message.id in self._selection.marked and record.is_client(message.dest)
         ]
         self._last_arrival: Counter[tuple[str, str]] = Counter()  # keyed by (sender, receiver)
+
         # For each participant, the (time, id) of every message that it sent or received.
         self._activity: dict[str, list[tuple[int, int]]] = defaultdict(list)
         for exchange in self._selection.exchanges:
@@ -174,7 +206,8 @@ class _MessageLines:
             repeats = repeats_note(exchange)
             is_routine = repeats and not exchange.has_client
             if reply and (is_routine or self._is_uninterrupted(request, reply)):
-                weight = math.inf if reply.id in self._selection.marked else weight
+                if reply.id in self._selection.marked:
+                    weight = math.inf
                 yield self._line(request, f"  → {self._text(reply)}{repeats}", weight)
             else:
                 yield self._line(request, self._delivery_note(request) + repeats, weight)
@@ -182,32 +215,47 @@ class _MessageLines:
                     yield self._line(reply, self._delivery_note(reply), weight / 2)
 
     def _line(self, message: Envelope, suffix: str, weight: float) -> Line:
-        weight = math.inf if message.id in self._selection.marked else weight
-        names, text = (message.src, message.dest), self._text(message) + suffix
+        if message.id in self._selection.marked:
+            weight = math.inf
+        names = (message.src, message.dest)
+        text = self._text(message) + suffix
         return Line(message.sent_at, message.id, names, text, weight, message.type)
 
     def _text(self, message: Envelope) -> str:
         width = MAX_EXCERPT_CHARS if message.id in self._selection.marked else MESSAGE_WIDTH
         text = format_message(message, width, self._selection.values)
-        text += "".join(f"  (duplicate arrives at {seconds(t)})" for t in message.received_at[1:])
-        return text + STALE_READ_NOTE if message.id in self._selection.stale_reads else text
+        for time in message.received_at[1:]:
+            text += f"  (duplicate arrives at {seconds(time)})"
+        if message.id in self._selection.stale_reads:
+            text += STALE_READ_NOTE
+        return text
 
     def _delivery_note(self, message: Envelope) -> str:
         """Returns a note on how a message was delivered, or "" if there is nothing unusual.
 
         The note reports that the message was lost or is still in flight. If the message arrived
         later than its position in the trace suggests, the note gives the arrival time.
+
+        This also updates the link's latest arrival time, to detect messages that overtake others.
         """
         link = message.src, message.dest
         previous_arrival = self._last_arrival[link]
         self._last_arrival[link] = max([previous_arrival, *message.received_at])
+
         if message.lost:
-            return f"  ✗ dropped ({'receiver down' if message.lost == 'down' else message.lost})"
+            cause = "receiver down" if message.lost == "down" else message.lost
+            return f"  ✗ dropped ({cause})"
         if not message.received_at:
             return "  ✗ still in flight"
+
         time = message.received_at[0]
-        if time >= previous_arrival and not self._was_busy(message.dest, message, time, message):
-            return ""
+        is_reordered = time < previous_arrival
+        if is_reordered or self._was_busy(message.dest, message, time, message):
+            return self._arrival_note(message, time)
+        return ""
+
+    def _arrival_note(self, message: Envelope, time: int) -> str:
+        """Reports when a message arrived, and any marked reply that its receiver sent meanwhile."""
         is_same_ms = seconds(time) == seconds(message.sent_at)
         note = "arrives within 1 ms" if is_same_ms else f"arrives at {seconds(time)}"
         for reply in reversed(self._marked_replies):
@@ -239,10 +287,11 @@ def repeats_note(exchange: Exchange) -> str:
     """Returns a note such as "(and 3 more until 1.250)" for a repeated exchange, or ""."""
     if not exchange.repeats:
         return ""
-    count = f"{len(exchange.repeats)} {'more' if exchange.are_repeats_identical else 'similar'}"
+    adjective = "more" if exchange.are_repeats_identical else "similar"
+    until = seconds(exchange.repeats[-1].sent_at)
     receivers = sorted({message.dest for message in [exchange.request, *exchange.repeats]})
-    to = f", sent to {' '.join(receivers)}" if len(receivers) > 1 else ""
-    return f"  (and {count} until {seconds(exchange.repeats[-1].sent_at)}{to})"
+    sent_to = f", sent to {' '.join(receivers)}" if len(receivers) > 1 else ""
+    return f"  (and {len(exchange.repeats)} {adjective} until {until}{sent_to})"
 
 
 def format_message(message: Envelope, width: int, values: Set[str] = frozenset()) -> str:
@@ -289,9 +338,16 @@ def _elided_json(value: Any, values: Set[str]) -> str:
         return f"{{{','.join(entries)}}}"
     if not isinstance(value, list):
         return _compact_json(value)
+
+    def is_relevant(item: Any) -> bool:
+        return not values.isdisjoint(integers_in(str(item)))
+
     parts: list[str] = []
-    for is_unrelated, items in groupby(value, lambda x: values.isdisjoint(integers_in(str(x)))):
-        parts += ["…"] if is_unrelated else map(_compact_json, items)
+    for are_relevant, items in groupby(value, is_relevant):
+        if are_relevant:
+            parts.extend(map(_compact_json, items))
+        else:
+            parts.append("…")
     return f"[{','.join(parts)}]"
 
 
@@ -328,14 +384,21 @@ def _missing_value(record: Record) -> Iterator[Line]:
     This applies if the first operation that proves the failure is a write, the last is a read on
     another node that lacks the value, and no message carried the value to that node in between.
     """
-    operations, nodes = witness.operations(record), witness.nodes(record)
+    operations = witness.operations(record)
+    nodes = witness.nodes(record)
     if len(operations) < 2 or nodes[0] == nodes[-1] or not record.is_whole:
         return
-    write, read, reader = operations[0].invocation, operations[-1], nodes[-1]
-    missing = set(integers_in(str(write.value))) - set(integers_in(str(read.completion.value)))
-    if len(missing) != 1 or all(each.end > read.start for each in operations):
+    write = operations[0].invocation
+    read, reader = operations[-1], nodes[-1]
+
+    written = set(integers_in(str(write.value)))
+    returned = set(integers_in(str(read.completion.value)))
+    missing = written - returned
+    is_read_concurrent = all(operation.end > read.start for operation in operations)
+    if len(missing) != 1 or is_read_concurrent:
         return
     (value,) = missing
+
     received = [
         message.payload
         for message in record.between_servers
