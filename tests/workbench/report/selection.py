@@ -79,9 +79,11 @@ class Selection:
         # in the anomaly's keys, and `self.values` holds the integers in both its keys and its
         # values.
         reason = witness.first_reason(record)
-        keys, values = (reason.keys, reason.values) if reason else ([], [])
+        keys = reason.keys if reason else []
+        values = reason.values if reason else []
         self.keys = set(integers_in(edn.dumps(keys)))
         self.values = set(integers_in(edn.dumps([keys, values])))
+
         self.exchanges = self._fold(_exchanges(record))
         self._weigh()
         self._share_weight_with_requests()
@@ -106,25 +108,15 @@ class Selection:
         """Collapses each group of repeated exchanges into the first exchange of the group.
 
         This applies to clients' reads and to traffic between servers. Repetitions are not collapsed
-        across a *barrier*, an exchange whose position in the order matters. Every exchange that
-        proves the anomaly is a barrier. In addition, every client write is a barrier for client
-        reads, and the last client write is a barrier for traffic between servers.
+        across a barrier; see `_barriers`.
         """
-        pinned = set(self.marked)
-        if self._record.metadata.abort:
-            pinned.update(message.id for message in self._record.messages[-CRASH_SUSPECTS:])
-        barriers = {each.request.id for each in exchanges if each.includes_any(pinned)}
-        writes = [
-            each.request.id for each in exchanges if each.has_client and is_write(each.request)
-        ]
-        client_barriers = sorted(barriers.union(writes))
-        server_barriers = sorted(barriers.union(writes[-1:]))
+        client_barriers, server_barriers = self._barriers(exchanges)
 
         def fold_key(exchange: Exchange, is_exact: bool) -> tuple[object, ...]:
             request = exchange.request
             content = " ".join(
-                f"{each.payload} {each.lost} {max(1, len(each.received_at))}"
-                for each in exchange.messages
+                f"{message.payload} {message.lost} {max(1, len(message.received_at))}"
+                for message in exchange.messages
             )
             ids = client_barriers if exchange.has_client else server_barriers
             # Identify the interval between barriers that the request is in. The two bisections
@@ -132,24 +124,46 @@ class Selection:
             interval = bisect_left(ids, request.id), bisect_right(ids, request.id)
             if exchange.has_client:
                 return content, interval
-            content = content if is_exact else mask_numbers(content)
+            if not is_exact:
+                content = mask_numbers(content)
             is_stale = exchange.includes_any(self.stale_reads)
             return content, interval, request.src, request.dest, is_stale
 
+        # Fold identical exchanges first, and then similar ones among those that remain.
         folded = []
+        remaining = exchanges
         for is_exact, min_size in (True, MIN_IDENTICAL_TO_FOLD), (False, MIN_SIMILAR_TO_FOLD):
             groups = defaultdict(list)
-            for exchange in exchanges:
+            for exchange in remaining:
                 groups[fold_key(exchange, is_exact)].append(exchange)
-            exchanges = []
-            for first, *rest in groups.values():
-                if 1 + len(rest) >= min_size:
+            remaining = []
+            for group in groups.values():
+                if len(group) >= min_size:
+                    first, *rest = group
                     first.repeats = [exchange.request for exchange in rest]
                     first.are_repeats_identical = is_exact
                     folded.append(first)
                 else:
-                    exchanges += [first, *rest]
-        return sorted(folded + exchanges, key=lambda exchange: exchange.request.id)
+                    remaining += group
+        return sorted(folded + remaining, key=lambda exchange: exchange.request.id)
+
+    def _barriers(self, exchanges: list[Exchange]) -> tuple[list[int], list[int]]:
+        """Returns the barriers for clients and those for servers, as sorted ids of requests.
+
+        A *barrier* is an exchange whose position in the order matters. Every exchange that proves
+        the anomaly is a barrier. In addition, every client write is a barrier for client reads, and
+        the last client write is a barrier for traffic between servers.
+        """
+        pinned = set(self.marked)
+        if self._record.metadata.abort:
+            pinned.update(message.id for message in self._record.messages[-CRASH_SUSPECTS:])
+        barriers = {exchange.request.id for exchange in exchanges if exchange.includes_any(pinned)}
+
+        client_requests = [exchange.request for exchange in exchanges if exchange.has_client]
+        writes = [request.id for request in client_requests if is_write(request)]
+        client_barriers = sorted(barriers.union(writes))
+        server_barriers = sorted(barriers.union(writes[-1:]))
+        return client_barriers, server_barriers
 
     def _weigh(self) -> None:
         """Sets the weight of each exchange from the keys and values it shares with the anomaly.
@@ -163,20 +177,30 @@ class Selection:
         for exchange, shared in zip(self.exchanges, clues, strict=True):
             for feature in {*shared, exchange.request.type}:
                 frequency[feature] += 1 + len(exchange.repeats)
+
         # The nodes that served the contradicting operations, if there are several operations.
         nodes = witness.nodes(self._record)
         suspects = set(nodes) if len(nodes) > 1 else set()
-        anchors = [i for i, each in enumerate(self.exchanges) if each.includes_any(self.marked)]
 
-        for position, (exchange, shared) in enumerate(zip(self.exchanges, clues, strict=True)):
+        distances = self._distances_from_anomaly()
+        for exchange, shared, distance in zip(self.exchanges, clues, distances, strict=True):
             request, reply = exchange.request, exchange.reply
+            involves_suspect = request.src in suspects or request.dest in suspects
+            has_failed = reply is not None and reply.type == "error"
+
             weight = sum(1 / frequency[clue] for clue in shared)
-            if not suspects or (not exchange.has_client and suspects & {request.src, request.dest}):
+            if not suspects or (involves_suspect and not exchange.has_client):
                 weight += TYPE_WEIGHT / frequency[request.type]
-            if not is_write(request) or (reply and reply.type == "error"):
+            if not is_write(request) or has_failed:
                 weight /= 2
-            distance = min(abs(position - anchor) for anchor in anchors or [len(self.exchanges)])
             exchange.weight = weight / math.sqrt(1 + distance)
+
+    def _distances_from_anomaly(self) -> list[int]:
+        """Returns each exchange's distance from the nearest marked one, or else from the end."""
+        positions = range(len(self.exchanges))
+        marked = [i for i in positions if self.exchanges[i].includes_any(self.marked)]
+        anchors = marked or [len(self.exchanges)]
+        return [min(abs(position - anchor) for anchor in anchors) for position in positions]
 
     def _clues(self, exchange: Exchange) -> set[str]:
         """Returns the anomaly's keys, values and key-value pairs that occur in an exchange."""
@@ -200,11 +224,17 @@ class Selection:
         """
         pending: list[Exchange] = []
         for exchange in self.exchanges:
-            message, own_weight = exchange.request, exchange.weight
-            pending = [each for each in pending if each.messages[-1].sent_at >= message.sent_at]
+            message = exchange.request
+            pending = [
+                operation
+                for operation in pending
+                if operation.messages[-1].sent_at >= message.sent_at
+            ]
             if exchange.has_client:
                 pending.append(exchange)
                 continue
+
+            own_weight = exchange.weight
             for operation in pending:
                 if operation.request.dest in (message.src, message.dest):
                     exchange.weight = max(exchange.weight, operation.weight / 2)
@@ -216,16 +246,17 @@ class Selection:
         If there are none, the node may have cached an earlier one, so the last of those counts.
         Other stale replies are common and mostly harmless, and would fill the trace.
         """
-        operations, nodes = witness.operations(self._record), witness.nodes(self._record)
+        operations = witness.operations(self._record)
+        nodes = witness.nodes(self._record)
         for operation, node in zip(operations, nodes, strict=True):
             stale = [
-                each
-                for each in self.exchanges
-                if each.request.src == node
-                and each.request.sent_at <= operation.end
-                and each.includes_any(self.stale_reads)
+                exchange
+                for exchange in self.exchanges
+                if exchange.request.src == node
+                and exchange.request.sent_at <= operation.end
+                and exchange.includes_any(self.stale_reads)
             ]
-            during = [each for each in stale if each.request.sent_at >= operation.start]
+            during = [exchange for exchange in stale if exchange.request.sent_at >= operation.start]
             for exchange in during or stale[-1:]:
                 exchange.weight += STALE_READ_WEIGHT
 
@@ -249,10 +280,14 @@ def heaviest(weights: Sequence[float], max_lines: int) -> set[int]:
     positions = range(len(weights))
     if len(weights) <= max_lines:
         return set(positions)
+
+    top_ordinary_weight = max((weight for weight in weights if weight < 1), default=0)
+    min_weight = MIN_RELATIVE_WEIGHT * top_ordinary_weight
+
     sentinels = {-1, len(weights)}
     # At first all lines are omitted, and the note for that single gap takes up one line.
-    kept, room = set(sentinels), max_lines - 1
-    min_weight = MIN_RELATIVE_WEIGHT * max((weight for weight in weights if weight < 1), default=0)
+    kept = set(sentinels)
+    room = max_lines - 1
     for position in sorted(positions, key=lambda i: (weights[i], i), reverse=True):
         # Keeping a line adds two lines of output if it splits a gap in two, one if it is at the
         # edge of a gap, and none if it replaces the note for a one-line gap.
@@ -266,12 +301,16 @@ def heaviest(weights: Sequence[float], max_lines: int) -> set[int]:
 
 def _exchanges(record: Record) -> list[Exchange]:
     """Pairs the requests sent up to the failure with their replies. Skips setup, such as init."""
-    workload_clients, end = set(record.metadata.clients), witness.end(record)
-    exchanges, reply_ids = [], set()
+    workload_clients = set(record.metadata.clients)
+    end = witness.end(record)
+    exchanges = []
+    reply_ids = set()
     for message in record.messages:
         clients = {name for name in (message.src, message.dest) if record.is_client(name)}
-        if message.sent_at > end or message.id in reply_ids or not clients <= workload_clients:
+        is_setup = not clients.issubset(workload_clients)
+        if message.sent_at > end or message.id in reply_ids or is_setup:
             continue
+
         call = record.calls.get(message.id)
         reply = call.reply if call else None
         if reply and reply.sent_at > end:
@@ -279,6 +318,7 @@ def _exchanges(record: Record) -> list[Exchange]:
                 continue
             if not record.is_client(message.src):
                 reply = None
+
         if reply:
             reply_ids.add(reply.id)
         exchanges.append(Exchange(message, reply, has_client=bool(clients)))
@@ -293,11 +333,14 @@ def _stale_reads(record: Record) -> set[int]:
     for message in record.messages:
         if "seq-kv" in (message.src, message.dest) and not message.is_whole:
             break
+
         # A request without a msg_id cannot be matched to its reply, so the key's value is unknown
         # from here on.
         if message.dest == "seq-kv" and not message.expects_reply:
             body = message.content
-            versions[json.dumps(body.get("key"))] += [body.get("value", body.get("to")), unknown]
+            written = body.get("value", body.get("to"))
+            versions[json.dumps(body.get("key"))] += [written, unknown]
+
         request = record.request_by_reply.get(message.id)
         if message.src != "seq-kv" or not request:
             continue
@@ -309,6 +352,7 @@ def _stale_reads(record: Record) -> set[int]:
             values.append(unknown if body.get("value") in values else body.get("value"))
         elif message.type == "cas_ok" and body.get("from") != body.get("to"):
             values.append(body.get("to"))
+
         latest = values[-1] if values else unknown
         if request.type == "read" and latest not in (unknown, message.content.get("value")):
             stale.add(message.id)
