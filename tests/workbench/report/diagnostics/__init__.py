@@ -38,8 +38,9 @@ def render(finding: Finding, record: Record, label: bool = True) -> str:
     problem, evidence, hint, quote = _parts(finding, record)
     prefix = "Warning: " if label and finding.severity == "warning" else ""
     more = f" ({finding.count - 1:,} more like this)" if finding.count > 1 else ""
-    first = f"{prefix}{problem}{': ' if evidence else ''}{evidence}{more}"
-    return "\n".join(filter(None, [first, indent(quote, "    "), indent(hint, "  ")]))
+    statement = f"{problem}: {evidence}" if evidence else problem
+    blocks = [prefix + statement + more, indent(quote, "    "), indent(hint, "  ")]
+    return "\n".join(block for block in blocks if block)
 
 
 def headline(finding: Finding, record: Record) -> str:
@@ -66,15 +67,23 @@ def _parts(finding: Finding, record: Record) -> list[str]:
     """
     template = TEMPLATES.get(finding.code, DEFAULT_TEMPLATE)
     variant = template.cases.get(finding.details.get("case", ""), template)
-    problem, evidence, hint, quote = (
-        a or b for a, b in zip(variant[:4], template[:4], strict=True)
-    )
-    output = finding.details.get("output", "")
-    rows = protocol.OUTPUT_HINTS.get(finding.code, {})
-    hint = next((rows[pattern] for pattern in rows if re.search(pattern, output)), hint)
+    problem = variant.problem or template.problem
+    evidence = variant.evidence or template.evidence
+    hint = _output_hint(finding) or variant.hint or template.hint
+    quote = variant.quote or template.quote
+
     try:
         fields = Fields(finding, record)
         extra = template.extra(fields) if template.extra else {}
         return [fields.fill(part, **extra).strip() for part in (problem, evidence, hint, quote)]
     except Exception as error:
         return [finding.code, f"cannot be rendered ({error!r})", "", ""]
+
+
+def _output_hint(finding: Finding) -> str | None:
+    """Returns the hint for a common mistake that the node's output reveals, if there is one."""
+    output = finding.details.get("output", "")
+    for pattern, hint in protocol.OUTPUT_HINTS.get(finding.code, {}).items():
+        if re.search(pattern, output):
+            return hint
+    return None

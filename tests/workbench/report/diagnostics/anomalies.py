@@ -34,14 +34,15 @@ def _register(fields: Fields) -> dict[str, Any]:
     """Describes a register's possible values, for example "2 (written by c1 at 0.100 s)"."""
     states = []
     for value, *indices in fields.details["states"]:
-        by = [*map(fields.event, indices)]
-        origin = fields.fill(ORIGIN, by=by)
+        origin = fields.fill(ORIGIN, by=[fields.event(index) for index in indices])
         state = "no value" if value == NO_VALUE else show(value)
         states.append(f"{state} ({origin})" if origin else state)
     if count := fields.details.get("unknown_writes"):
         states.append(f"the value of one of {count:,} writes with an unknown outcome")
-    index = fields.details.get("failed_write")
-    return {"held": joined(states, "or"), "source": index is not None and fields.event(index)}
+
+    failed_write = fields.details.get("failed_write")
+    source = None if failed_write is None else fields.event(failed_write)
+    return {"held": joined(states, "or"), "source": source}
 
 
 def _transaction_lines(fields: Fields) -> list[str]:
@@ -54,19 +55,23 @@ def _transaction_lines(fields: Fields) -> list[str]:
 def edge_lines(fields: Fields) -> list[str]:
     """Explains each edge of a dependency cycle. The last edge leads back to T1."""
     lines = []
-    for number, (name, *access) in enumerate(fields.details["edges"]):
-        after = (number + 1) % len(fields.ops)
+    for source, (name, *access) in enumerate(fields.details["edges"]):
+        target = (source + 1) % len(fields.ops)
         named = dict(zip(("key", "version", "after", "unread"), access, strict=False))
-        named |= {"a": f"T{number + 1}", "b": f"T{after + 1}"}
-        kind = "own-write" if name == "wr" and after == number else name
-        kind = "initial" if name in ("ww", "rw") and named["version"] is None else kind
+        named |= {"a": f"T{source + 1}", "b": f"T{target + 1}"}
+        named |= {"first": fields.ops[source], "second": fields.ops[target]}
+
+        if name == "wr" and target == source:
+            kind = "own-write"
+        elif name in ("ww", "rw") and named["version"] is None:
+            kind = "initial"
+        else:
+            kind = name
         template = (
             f"{{a}} precedes {{b}} ({name}): {EDGES[kind]}"
             "<{unread} (that version was never read, so it is ordered after all that were)>"
         )
-        lines.append(
-            fields.fill(template, first=fields.ops[number], second=fields.ops[after], **named)
-        )
+        lines.append(fields.fill(template, **named))
     return lines
 
 
@@ -83,9 +88,9 @@ def _txn(problem: str, evidence: str, hint: str = "", **cases: Template) -> Temp
         problem,
         evidence,
         hint,
-        "{txns}",
-        cases,
-        lambda fields: {"txns": _abridged(_transaction_lines(fields))},
+        quote="{txns}",
+        cases=cases,
+        extra=lambda fields: {"txns": _abridged(_transaction_lines(fields))},
     )
 
 

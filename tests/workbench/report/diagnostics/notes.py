@@ -19,13 +19,12 @@ OUTCOMES = {
     "malformed": "got a malformed reply",
     "error": "got <{unknown}an >error< {error}>< ({name})>< {text}>",
 }
+SUGGESTED_ERRORS = ", ".join(
+    f"{code} ({name})" for code, (name, definite) in ERRORS.items() if definite and code >= 11
+)
 UNKNOWN_ERROR_HINT = (
     "<{has_unknown_error}An error code that Maelstrom does not define leaves the outcome unknown. "
-    "If the operation definitely had no effect, use one of: "
-    + ", ".join(
-        f"{code} ({name})" for code, (name, definite) in ERRORS.items() if definite and code >= 11
-    )
-    + ".>"
+    f"If the operation definitely had no effect, use one of: {SUGGESTED_ERRORS}.>"
 )
 STDIN_LINE = (
     "{node} did not read stdin from {since:seconds} until the timeout at {until:seconds}"
@@ -36,40 +35,49 @@ STDIN_LINE = (
 def _outcomes(fields: Fields) -> dict[str, Any]:
     """Describes how operations failed: "7 timed out after 1 s, 2 got a malformed reply"."""
     outcomes = fields.details["outcomes"]
-    texts = [
-        fields.fill(
+    descriptions = []
+    listed = []  # the descriptions with their counts
+    for count, kind, code, text in outcomes[:MAX_OUTCOMES]:
+        description = fields.fill(
             OUTCOMES[kind], error=code, unknown=not code, name=ERROR_NAMES.get(code), text=text
         )
-        for _, kind, code, text in outcomes[:MAX_OUTCOMES]
-    ]
-    listed = [f"{count:,} {text}" for (count, *_), text in zip(outcomes, texts, strict=False)]
+        descriptions.append(description)
+        listed.append(f"{count:,} {description}")
     if len(outcomes) > MAX_OUTCOMES:
         listed.append("...")
+
+    listing = ", ".join(listed)
+    error_codes = [code for _, kind, code, _ in outcomes if kind == "error" and code != ""]
     return {
-        "listed": ", ".join(listed) or "none has completed",
-        "summary": texts[0] if len(texts) == 1 else f"did not succeed: {', '.join(listed)}",
-        "has_unknown_error": any(
-            kind == "error" and code not in {*ERROR_NAMES, ""} for _, kind, code, _ in outcomes
-        ),
+        "listed": listing or "none has completed",
+        "summary": descriptions[0] if len(outcomes) == 1 else f"did not succeed: {listing}",
+        "has_unknown_error": any(code not in ERROR_NAMES for code in error_codes),
     }
 
 
 def _availability(fields: Fields) -> dict[str, Any]:
-    fraction, target = fields.details["ok_fraction"], fields.details.get("target") or 1
+    fraction = fields.details["ok_fraction"]
+    target = fields.details.get("target") or 1
     share = percent(fraction, target=target if fraction < target else 1)
     return {"share": share, "is_at_target": fraction >= target, **_outcomes(fields)}
 
 
 def _route(fields: Fields) -> dict[str, Any]:
     """Lists the messages that carried a request, and marks those that were dropped."""
-    lines = [
-        f"{seconds(each.sent_at)}  {each.src} → {each.dest}  {shorten(each.body, MAX_BODY_CHARS)}"
-        + (f"  ✗ dropped ({each.lost})" if each.lost else "")
-        for each in fields.envelopes
-    ]
+    lines = []
+    for message in fields.envelopes:
+        body = shorten(message.body, MAX_BODY_CHARS)
+        note = f"  ✗ dropped ({message.lost})" if message.lost else ""
+        lines.append(f"{seconds(message.sent_at)}  {message.src} → {message.dest}  {body}{note}")
     if len(lines) > MAX_ROUTE_LINES:
         lines[MAX_ROUTE_LINES // 2 : -MAX_ROUTE_LINES // 2] = ["..."]
     return {"route": "\n".join(lines)}
+
+
+def _receiver(fields: Fields) -> dict[str, Any]:
+    """Names the receiver of a message storm, which may be the sender itself."""
+    has_other_node = len(set(fields.named["nodes"])) > 1
+    return {"receiver": fields.fill("{nodes[1]}") if has_other_node else "itself"}
 
 
 TEMPLATES: dict[Code, Template] = {
@@ -160,9 +168,7 @@ TEMPLATES: dict[Code, Template] = {
                 "If no node can serve a request yet, queue it or reply with error 11.",
             )
         },
-        extra=lambda fields: {
-            "receiver": fields.fill("{nodes[1]}" if len({*fields.named["nodes"]}) > 1 else "itself")
-        },
+        extra=_receiver,
     ),
     "unsupported-request": Template(
         "Unsupported request",

@@ -23,7 +23,6 @@ import math
 import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from string import Formatter
 from typing import Any, NamedTuple
 
@@ -76,25 +75,33 @@ class EventText(NamedTuple):
 
 def joined(items: Sequence[Any], conjunction: str = "and") -> str:
     """Returns "a, b and c"."""
-    *others, last = map(str, items or [""])
+    if not items:
+        return ""
+    *others, last = map(str, items)
     return f"{', '.join(others)} {conjunction} {last}" if others else last
 
 
 def percent(fraction: float, decimals: int = 1, target: float = 1) -> str:
     """Returns "93.1%", with more decimals if it would round down to 0% or up to `target`."""
-    while 0 < fraction < target and not 0 < round(fraction, decimals + 2) < target:
-        decimals += 1
+    if 0 < fraction < target:
+        while not 0 < round(fraction, decimals + 2) < target:
+            decimals += 1
     return f"{round(fraction, decimals + 2):.{decimals}%}"
+
+
+def _edn(value: Any) -> str:
+    return show(value, VALUE_WIDTH)
 
 
 def _entry(entry: Sequence[Any]) -> str:
     term, index = entry
-    return f"{'an entry' if index == -math.inf else f'entry {index}'} of term {term}"
+    name = "an entry" if index == -math.inf else f"entry {index}"
+    return f"{name} of term {term}"
 
 
 FORMATS: dict[str, Callable[[Any], str]] = {
     "and": joined,
-    "edn": lambda value: show(value, VALUE_WIDTH),
+    "edn": _edn,
     "entry": _entry,  # formats a Raft log entry, given as (term, index)
     "list": lambda values: ", ".join(map(show, values)),
     "names": lambda names: joined([json.dumps(name, ensure_ascii=False) for name in names]),
@@ -108,17 +115,18 @@ class Fields(Formatter):
 
     def __init__(self, finding: Finding, record: Record) -> None:
         self.details, self._record = finding.details, record
-        self.ops = [*map(self.event, finding.events)]
-        journal, keys = record.journal, [*map(FORMATS["edn"], finding.keys)]
-        has_messages = all(id in journal for id in finding.messages)
-        self.envelopes = [journal[id] for id in finding.messages if has_messages]
+        self.ops = [self.event(index) for index in finding.events]
+        has_messages = all(id in record.journal for id in finding.messages)
+        self.envelopes = [record.journal[id] for id in finding.messages] if has_messages else []
+
+        keys = [_edn(key) for key in finding.keys]
         self.named: dict[str, Any] = {
             "code": finding.code,
             "nodes": finding.nodes,
             "node": next(iter(finding.nodes), None),
             "keys": keys,
             "key": f"key {keys[0]}" if keys else "the register",
-            "values": [*map(FORMATS["edn"], finding.values)],
+            "values": [_edn(value) for value in finding.values],
             "ops": self.ops,
             "messages": [envelope.excerpt for envelope in self.envelopes],
             **finding.details,
@@ -126,9 +134,10 @@ class Fields(Formatter):
 
     def event(self, index: int) -> EventText:
         """Returns the event with this index in the history."""
-        op, has_clients = self._record.events[index], bool(self._record.metadata.clients)
+        op = self._record.events[index]
         operation = self._record.operations.get(index, Operation(op, op))
         start, end = operation.invocation, operation.completion
+        has_clients = bool(self._record.metadata.clients)
 
         def at(op: Op) -> str:
             """Formats the time of an event.
@@ -142,9 +151,7 @@ class Fields(Formatter):
             return f"{time} (event {op.index})" if op.time else f"at event {op.index}"
 
         client = self._record.client_of(op) if has_clients else f"process {op.process}"
-        return EventText(
-            client, op.f, op.type, FORMATS["edn"](op.value), at(op), at(start), at(end)
-        )
+        return EventText(client, op.f, op.type, _edn(op.value), at(op), at(start), at(end))
 
     def fill(self, template: str, **more: Any) -> str:
         """Substitutes the finding's fields, and any in `more`, into a template.
@@ -152,20 +159,22 @@ class Fields(Formatter):
         Text in <angle brackets> is optional, and is dropped if a field in it is missing or empty. A
         missing field anywhere else raises LookupError.
         """
-        named, parts = self.named | more, re.split("[<>]", template)
-        return "".join(
-            self.vformat(part, (), named)
-            for number, part in enumerate(parts)
-            if number % 2 == 0 or self._applies(part, named)
-        )
+        named = self.named | more
+        text = ""
+        for number, part in enumerate(re.split("[<>]", template)):
+            is_required = number % 2 == 0  # every other part was in angle brackets
+            if is_required or self._applies(part, named):
+                text += self.vformat(part, (), named)
+        return text
 
     def _applies(self, clause: str, named: Mapping[str, Any]) -> bool:
-        with suppress(LookupError):
-            values = [
-                self.get_field(name, (), named)[0] for _, name, *_ in self.parse(clause) if name
-            ]
-            return all(value or type(value) in (int, float) for value in values)
-        return False
+        """Whether every field of an optional clause has a value. 0 is a value, but False is not."""
+        names = [name for _, name, *_ in self.parse(clause) if name]
+        try:
+            values = [self.get_field(name, (), named)[0] for name in names]
+        except LookupError:
+            return False
+        return all(value or type(value) in (int, float) for value in values)
 
     def format_field(self, value: Any, format_spec: str) -> str:
         if format_spec in FORMATS:
