@@ -36,6 +36,7 @@ MAX_ROLE_SPANS = 1_000
 MAX_PROCESS_ROWS = 60
 RATE_BINS = 100
 MIN_LATENCY_MS = 0.01  # the bottom of the logarithmic axis
+MIN_BAR_PERCENT = 0.15
 MIN_LABELLED_BAR_PERCENT = 7
 LEGEND_ORDER = ("leader", "candidate", "follower", "paused", "down", "fault", *OUTCOMES, "anomaly")
 # Jepsen's names for kills and pauses, mapped to the start-X and stop-X form of all other faults.
@@ -67,27 +68,42 @@ class Timeline:
         self.is_zoomed = start is not None or end is not None
         self.start = 0 if start is None else int(start * SECOND)
         self.end = run_end if end is None else int(end * SECOND)
+
         self.errors: dict[str, str] = {}  # maps a file name to the error from reading that file
         try:
             self.operations = self._visible(operations(record.history, run_end))
         except ValueError as error:
-            self.operations, self.errors["history.edn"] = [], str(error)
+            self.operations = []
+            self.errors["history.edn"] = str(error)
         self.faults = self._visible(_faults(record.history, run_end))
-        self.role_spans: list[roles.Span] = []
-        for log in sorted(record.folder.glob("node-logs/*.log"), key=natural_order):
-            spans = list(roles.spans(log, run_end))
-            if any(span.state.name != roles.SILENT for span in spans):
-                self.role_spans += self._visible(spans)
+        self.role_spans = self._visible(_role_spans(record.folder, run_end))
 
-        by_index = {i: op for op in self.operations for i in (op.invocation.index, op.end_index)}
-        indices = [index for finding in findings for index in sorted(finding.events)]
-        self.anomalous = [by_index[index] for index in indices if index in by_index]
+        self.anomalous = _cited_operations(findings, self.operations)
         times = [finding.time for finding in findings if finding.time is not None]
         times += [op.start for op in self.anomalous]
         self.focus = times[0] if times else None  # the time of the most important finding
 
     def _visible(self, intervals: Iterable[Interval]) -> list[Interval]:
-        return [each for each in intervals if each.start <= self.end and each.end >= self.start]
+        return [
+            interval
+            for interval in intervals
+            if interval.start <= self.end and interval.end >= self.start
+        ]
+
+
+def _role_spans(folder: Path, run_end: int) -> Iterator[roles.Span]:
+    """Yields the spans of a run's nodes, except for nodes that were SILENT throughout."""
+    for log in sorted(folder.glob("node-logs/*.log"), key=natural_order):
+        spans = list(roles.spans(log, run_end))
+        if any(span.state.name != roles.SILENT for span in spans):
+            yield from spans
+
+
+def _cited_operations(findings: Sequence[Finding], ops: Sequence[Operation]) -> list[Operation]:
+    """Returns the operations that the findings cite, in the order of the findings."""
+    by_index = {index: op for op in ops for index in (op.invocation.index, op.end_index)}
+    cited = [index for finding in findings for index in sorted(finding.events)]
+    return [by_index[index] for index in cited if index in by_index]
 
 
 def natural_order(name: str | Path) -> tuple[int, str]:
@@ -148,7 +164,8 @@ class Chart:
     ) -> None:
         """Draws a bar. The label is omitted if the bar is too narrow for it."""
         self.used_classes.update(classes.split())
-        x, width = self.x(start), max(round(self.x(end) - self.x(start), 2), 0.15)
+        x = self.x(start)
+        width = max(round(self.x(end) - x, 2), MIN_BAR_PERCENT)
         box = {"x": f"{x}%", "y": top, "width": f"{width}%", "height": height}
         self.elements.append(tag("rect", tooltip(title), **box, class_=classes))
         if label and width >= MIN_LABELLED_BAR_PERCENT:
@@ -172,10 +189,13 @@ class Chart:
             left, right = self.x(fault.start), self.x(fault.end)
             width = f"{right - left:.2f}%"
             yield tag("rect", x=f"{left}%", width=width, height=self.height, class_="shade")
+
         start, end = self.timeline.start / SECOND, self.timeline.end / SECOND
         step = float(f"{(end - start) / 8:.0e}")  # rounded to one significant digit
         for tick in range(math.ceil(start / step), int(end / step) + 1):
-            x, label = f"{self.x(tick * step * SECOND)}%", f"{round(tick * step, 9):g} s"
+            time = tick * step
+            x = f"{self.x(time * SECOND)}%"
+            label = f"{round(time, 9):g} s"
             yield tag("line", x1=x, x2=x, y1=0, y2=self.height, class_="grid")
             yield tag("text", label, x=x, y=self.height + 15, text_anchor="middle")
 
@@ -206,6 +226,7 @@ def _add_roles(chart: Chart, spans: Sequence[roles.Span]) -> None:
     is_compact = len(nodes) >= 10
     height = 14 if is_compact else 24
     tops = {node: chart.add_row(node, height) for node in nodes}
+
     longest = nlargest(MAX_ROLE_SPANS, spans, key=lambda span: span.end - span.start)
     for node, start, end, (role, term, reason) in longest:
         title = f"{node} from {seconds(start)} s to {seconds(end)} s: {role}"
@@ -225,11 +246,13 @@ def _add_latencies(chart: Chart, ops: Sequence[Operation]) -> None:
     def y(decade: float) -> float:
         return round(top + 132 - 126 * decade / decades, 1)
 
-    decades = max(2, math.ceil(decade(max(op.latency for op in ops))))
+    max_latency = max(op.latency for op in ops)
+    decades = max(2, math.ceil(decade(max_latency)))
     chart.add_row("latency", 20)
     top = chart.add_row("", 140)
     for tick in range(decades + 1):
         chart.add_gridline(y(tick), f"{MIN_LATENCY_MS * 10**tick:g} ms")
+
     for op in _sample(ops):
         dot = {"cx": f"{chart.x(op.start)}%", "cy": y(decade(op.latency)), "r": 2.2}
         title = tooltip(describe_operation(op))
@@ -244,15 +267,19 @@ def _add_throughput(chart: Chart, ops: Iterable[Operation]) -> None:
     bins: dict[int, Counter[str]] = defaultdict(Counter)
     for op in ops:
         if op.end <= end:
-            bins[min(RATE_BINS - 1, int((op.end - start) / bin_width))][outcome(op)] += 1
+            number = min(RATE_BINS - 1, int((op.end - start) / bin_width))
+            bins[number][outcome(op)] += 1
     peak = max((counts.total() for counts in bins.values()), default=1)
 
     chart.add_row("rate", 20)
     top = chart.add_row("", 70)
     chart.add_gridline(top + 12, f"{peak * SECOND / bin_width:,.0f}/s")
     for number, counts in sorted(bins.items()):
-        left, y = start + bin_width * number, top + 68.0
-        for name in filter(counts.get, OUTCOMES):
+        left = start + bin_width * number
+        y = top + 68.0
+        for name in OUTCOMES:
+            if not counts[name]:
+                continue
             height = 56 * counts[name] / peak
             y -= height
             title = f"{counts[name] * SECOND / bin_width:,.1f}/s {name} at {seconds(left)} s"
@@ -261,14 +288,17 @@ def _add_throughput(chart: Chart, ops: Iterable[Operation]) -> None:
 
 def processes(timeline: Timeline) -> Chart:
     """Charts each operation as a bar in the row of its process."""
-    chart, height = Chart(timeline), 14
+    chart = Chart(timeline)
+    height = 14
     rows = _process_rows(timeline.operations)
     tops: dict[int | str, int] = {}
     for row in rows[:MAX_PROCESS_ROWS]:
         names = ", ".join(map(str, row))
-        tops |= dict.fromkeys(row, chart.add_row(shorten(names, 9), height, f"process {names}"))
+        top = chart.add_row(shorten(names, 9), height, f"process {names}")
+        tops |= dict.fromkeys(row, top)
     if hidden := len(rows[MAX_PROCESS_ROWS:]):
         chart.add_row(f"+ {hidden:,}", height, f"{hidden:,} more rows")
+
     anomalous = {op.invocation.index for op in timeline.anomalous}
     for op in [*_sample(timeline.operations), *timeline.anomalous]:
         if op.process in tops:
@@ -284,10 +314,14 @@ def _process_rows(ops: Iterable[Operation]) -> list[list[int | str]]:
     for op in ops:
         start, end = lifetimes.get(op.process, (op.start, op.end))
         lifetimes[op.process] = min(start, op.start), max(end, op.end)
+
     rows: list[list[int | str]] = []
     for process, (start, _) in lifetimes.items():
-        if free_row := next((row for row in rows if lifetimes[row[-1]][1] <= start), None):
-            free_row.append(process)
+        for row in rows:
+            _, busy_until = lifetimes[row[-1]]
+            if busy_until <= start:
+                row.append(process)
+                break
         else:
             rows.append([process])
     return sorted(rows, key=lambda row: natural_order(str(row[0])))
@@ -303,5 +337,6 @@ def _sample(all_ops: Sequence[Operation]) -> Iterator[Operation]:
         ops = [op for op in all_ops if outcome(op) == name]
         if len(ops) > 2 * SAMPLE_SIZE:
             yield from ops[:: len(ops) // SAMPLE_SIZE]
-            ops = nlargest(SAMPLE_SIZE, ops, key=lambda op: op.latency)
-        yield from ops
+            yield from nlargest(SAMPLE_SIZE, ops, key=lambda op: op.latency)
+        else:
+            yield from ops

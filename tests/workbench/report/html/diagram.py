@@ -82,7 +82,8 @@ def failure_diagram(record: Record) -> str:
     lines = [line for line in log_lines(record, messages) if line.time >= messages[0].sent_at]
     for event in trace.network_events(record):
         lines.append(LogLine(event.time, event.names[0] or CLIENTS_LANE, event.text))
-    notes = {each.request.id: trace.repeats_note(each) for each in selection.exchanges}
+
+    notes = {exchange.request.id: trace.repeats_note(exchange) for exchange in selection.exchanges}
     notes |= dict.fromkeys(selection.stale_reads, trace.STALE_READ_NOTE)
     return message_diagram(messages, lines, selection.marked, notes)
 
@@ -98,6 +99,7 @@ def log_lines(record: Record, messages: Sequence[Envelope]) -> list[LogLine]:
     start = -math.inf if messages[0] is record.messages[0] else messages[0].sent_at
     last_time = max(max(message.received_at, default=message.sent_at) for message in messages)
     end = math.inf if messages[-1] is record.messages[-1] else last_time + LOG_RESOLUTION
+
     selected: list[LogLine] = []
     for log in sorted(record.folder.glob("node-logs/*.log")):
         lines = (
@@ -105,7 +107,8 @@ def log_lines(record: Record, messages: Sequence[Envelope]) -> list[LogLine]:
             for time, text in node_log.read(log)
             if not NOISY_LOG_LINE.search(text)
         )
-        selected += islice((line for line in lines if start <= line.time <= end), MAX_LOG_LINES)
+        in_range = (line for line in lines if start <= line.time <= end)
+        selected += islice(in_range, MAX_LOG_LINES)
     return sorted(selected, key=lambda line: line.time)[:MAX_LOG_LINES]
 
 
@@ -118,10 +121,7 @@ def message_diagram(
     """Draws messages and log lines. `marked` and `notes` refer to messages by their ids."""
     log_events = [_log_event(line, number, messages) for number, line in enumerate(lines)]
     ys = _assign_rows(messages, log_events)
-    names = {_lane(name) for message in messages for name in (message.src, message.dest)}
-    names.update(line.node for line in lines)
-    lanes = sorted(names, key=lambda name: (name != CLIENTS_LANE, natural_order(name)))
-    xs = {name: (number + 0.5) * 100 / len(lanes) for number, name in enumerate(lanes)}
+    xs = _assign_lanes(messages, lines)
     height = max(ys.values(), default=HEADER_HEIGHT) + 12
 
     arrows: list[str] = []
@@ -136,10 +136,12 @@ def message_diagram(
             arrows.append(_arrow(message, x1, y, x2, end_y, is_marked))
         if not message.received_at:
             direction = 1 if x1 < x2 else -1
-            end_x, end_y = x2 - direction * 30 / len(lanes), y + ROW_HEIGHT // 2  # between lanes
+            end_x = x2 - direction * 30 / len(xs)  # between lanes
+            end_y = y + ROW_HEIGHT // 2
             arrows.append(_arrow(message, x1, y, end_x, end_y, is_marked))
             arrows.append(_text(escape(message.lost), end_x, end_y + 4, direction, "label wide"))
-        labels.setdefault(y, _label(message, x1, x2, y, is_marked, notes.get(message.id, "")))
+        label = _label(message, x1, x2, y, is_marked, notes.get(message.id, ""))
+        labels.setdefault(y, label)
     for line, event in zip(lines, log_events, strict=True):
         labels[ys[event]] = _log_label(line, xs[line.node], ys[event])
 
@@ -164,6 +166,14 @@ def _log_event(line: LogLine, number: int, messages: Sequence[Envelope]) -> RowI
     return RowItem(line.time + LOG_RESOLUTION, math.inf, LOG, number)
 
 
+def _assign_lanes(messages: Sequence[Envelope], lines: Sequence[LogLine]) -> dict[str, float]:
+    """Returns the x of each lane, from left to right. The clients' lane comes first."""
+    names = {_lane(name) for message in messages for name in (message.src, message.dest)}
+    names.update(line.node for line in lines)
+    lanes = sorted(names, key=lambda name: (name != CLIENTS_LANE, natural_order(name)))
+    return {name: (number + 0.5) * 100 / len(lanes) for number, name in enumerate(lanes)}
+
+
 def _assign_rows(messages: Sequence[Envelope], log_events: Sequence[RowItem]) -> dict[RowItem, int]:
     """Returns the y of each event, in order.
 
@@ -186,12 +196,15 @@ def _assign_rows(messages: Sequence[Envelope], log_events: Sequence[RowItem]) ->
     for message in messages:
         events.add(RowItem(message.sent_at, message.id, SEND))
         events.update(RowItem(time, message.id, RECEIVE) for time in message.received_at)
+
     ys: dict[RowItem, int] = {}
-    y, previous = HEADER_HEIGHT + 8, None
+    y = HEADER_HEIGHT + 8
+    previous = None
     for event in sorted(events):
         if previous and not shares_row(previous, event):
             y += ROW_HEIGHT
-        ys[event], previous = y, event
+        ys[event] = y
+        previous = event
     return ys
 
 
@@ -200,6 +213,7 @@ def _axes(xs: Mapping[str, float], ys: Mapping[RowItem, int], height: int) -> It
     for name, x in xs.items():
         yield _text(escape(name), x, 14, 0, "name")
         yield tag("line", x1=f"{x:.2f}%", x2=f"{x:.2f}%", y1=20, y2=height, class_="grid")
+
     last_time, last_y = "", 0
     for event, y in ys.items():
         time = f"{event.time / SECOND:.4f}"
@@ -216,7 +230,9 @@ def _text(content: str, x: float, y: float, direction: int, classes: str) -> str
 
 
 def _arrow(message: Envelope, x1: float, y1: int, x2: float, y2: int, is_marked: bool) -> str:
-    classes = "arrow" + ("" if message.received_at else " lost") + (" marked" if is_marked else "")
+    classes = "arrow" if message.received_at else "arrow lost"
+    if is_marked:
+        classes += " marked"
     marker = "url(#tip)" if message.received_at else "url(#lost)"
     ends = {"x1": f"{x1:.2f}%", "y1": y1, "x2": f"{x2:.2f}%", "y2": y2}
     return tag("line", _message_tooltip(message), **ends, class_=classes, marker_end=marker)
@@ -226,12 +242,19 @@ def _label(message: Envelope, x1: float, x2: float, y: int, is_marked: bool, not
     """Draws a message's label next to the sender's lane, on the side facing the receiver."""
     client_names = [name for name in (message.src, message.dest) if _lane(name) == CLIENTS_LANE]
     type, _, fields = trace.format_message(message, MAX_EXCERPT_CHARS).partition(" ")
-    name = " ".join([trace.MARK] * is_marked + client_names + [type])
-    x, direction = x1, 1 if x1 < x2 else -1
-    # If a label on the left would cover the timestamps, put it next to the receiver instead.
-    if direction < 0 and len(name) > x1 * CHARS_PER_PERCENT:
+    mark = f"{trace.MARK} " if is_marked else ""
+    name = mark + " ".join([*client_names, type])
+
+    if x1 < x2:
+        x, direction = x1, 1
+    elif len(name) > x1 * CHARS_PER_PERCENT:
+        # A label on the left would cover the timestamps, so put it next to the receiver instead.
         x, direction = x2, 1
-    room = int((100 - x if direction > 0 else x) * CHARS_PER_PERCENT) - len(name)
+    else:
+        x, direction = x1, -1
+
+    percent_to_edge = 100 - x if direction > 0 else x
+    room = int(percent_to_edge * CHARS_PER_PERCENT) - len(name)
     fields = shorten(fields, min(room, LABEL_WIDTH)) if room > 8 else ""
     content = escape(name) + tag("tspan", f" {escape(fields)}", class_="wide") + escape(note)
     return _text(content + _message_tooltip(message), x, y - LABEL_OFFSET, direction, "label")
@@ -242,7 +265,8 @@ def _log_label(line: LogLine, x: float, y: int) -> str:
     content = escape(shorten(DATE_PREFIX.sub("", text), MAX_VALUE_CHARS))
     content += tooltip(f"{line.node} at {seconds(line.time)} s\n{line.text}")
     classes = "log event" if line.text.startswith(node_log.MARK_PREFIX) else "log"
-    return _text(content, x, y - LABEL_OFFSET, -1 if x > 75 else 0, classes)
+    direction = -1 if x > 75 else 0
+    return _text(content, x, y - LABEL_OFFSET, direction, classes)
 
 
 def _message_tooltip(message: Envelope) -> str:

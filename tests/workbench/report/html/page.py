@@ -59,17 +59,22 @@ def write_record(
     folder = record.folder.resolve()
     title = f"{folder.parent.name} {run_files.start_time(folder.name)}"
     timeline = charts.Timeline(record, findings, start, end)
+
     counterexample = "\n".join(_counterexample(record))
-    of_test = [finding for finding in findings if finding != record.metadata.search_reason]
-    explanation = "\n".join(_findings(record, of_test, timeline))
+    test_findings = [finding for finding in findings if finding != record.metadata.search_reason]
+    explanation = "\n".join(_findings(record, test_findings, timeline))
     if counterexample and explanation:
-        reasons = (finding for finding in of_test if finding.severity in ("cause", "reason"))
-        problem = next((headline(finding, record) for finding in reasons), "valid")
+        problem = _first_problem(record, test_findings)
         explanation = _collapsed(f"Original test: {problem}", explanation)
-    sections = [*_statistics(record, timeline), *_overview(record, timeline)]
+
+    overview = [*_statistics(record, timeline), *_overview(record, timeline)]
+    messages = _messages(record, timeline)
     # If a failed run has no counterexample, its messages are the best evidence, so they go first.
-    position = 0 if record.valid is False and not counterexample else len(sections)
-    sections.insert(position, _messages(record, timeline))
+    if record.valid is False and not counterexample:
+        sections = [messages, *overview]
+    else:
+        sections = [*overview, messages]
+
     parts = [
         *_header(record, findings, title),
         counterexample,
@@ -95,11 +100,13 @@ def document(title: str, body: str) -> str:
 
 
 def _header(record: Record, findings: Sequence[Finding], title: str) -> Iterator[str]:
-    verdict, caveat = VERDICT_WORDS[record.valid], ""
+    verdict = VERDICT_WORDS[record.valid]
     if record.valid and (caveats := summary.caveats(record, findings)):
-        caveat = f", with {caveats}"
-    badge = tag("b", verdict + caveat, class_="unknown" if caveat else verdict)
+        badge = tag("b", f"{verdict}, with {caveats}", class_="unknown")
+    else:
+        badge = tag("b", verdict, class_=verdict)
     yield tag("h1", f"{badge} {escape(title)}")
+
     if command := run_files.recorded_command(record.folder):
         yield tag("p", tag("code", escape(command)))
     if finding := record.metadata.search_reason:
@@ -108,14 +115,26 @@ def _header(record: Record, findings: Sequence[Finding], title: str) -> Iterator
 
 def _counterexample(record: Record) -> Iterator[str]:
     folder = record.folder / run_files.COUNTEREXAMPLE_FOLDER
-    trial = run_files.read_run(folder) if folder.exists() else None
+    if not folder.exists():
+        return
+    trial = run_files.read_run(folder)
     # Skip a counterexample that cannot be read, such as one from another workbench version.
-    if trial and not trial.unreadable_files:
-        yield tag("h2", "Counterexample" if record.valid is False else "Unconfirmed counterexample")
-        yield tag("p", escape(summary.describe_failure(trial)), class_="multiline")
-        yield diagram.failure_diagram(trial)
-        command = tag("code", escape(run_files.recorded_command(folder)))
-        yield tag("p", f"To reproduce: {command}", class_="note")
+    if trial.unreadable_files:
+        return
+
+    yield tag("h2", "Counterexample" if record.valid is False else "Unconfirmed counterexample")
+    yield tag("p", escape(summary.describe_failure(trial)), class_="multiline")
+    yield diagram.failure_diagram(trial)
+    command = tag("code", escape(run_files.recorded_command(folder)))
+    yield tag("p", f"To reproduce: {command}", class_="note")
+
+
+def _first_problem(record: Record, findings: Sequence[Finding]) -> str:
+    """Returns the headline of the first cause or reason, or "valid" if there is none."""
+    for finding in findings:
+        if finding.severity in ("cause", "reason"):
+            return headline(finding, record)
+    return "valid"
 
 
 def _findings(
@@ -129,7 +148,10 @@ def _findings(
     for number, finding in enumerate(findings):
         content = _finding(record, finding, has_diagram=number < MAX_DIAGRAMS)
         item = tag("li", content, class_=f"severity-{finding.severity}")
-        (major if finding.severity in major_severities else minor).append(item)
+        if finding.severity in major_severities:
+            major.append(item)
+        else:
+            minor.append(item)
     for name, error in (record.unreadable_files | timeline.errors).items():
         if error:
             text = escape(f"Cannot read {name}: {error}")
@@ -163,7 +185,8 @@ def _collapsed(title: str, content: str) -> str:
 
 def _statistics(record: Record, timeline: charts.Timeline) -> Iterator[str]:
     """Yields the key metrics, named as in Fly.io's challenges, and the table of operations."""
-    operations, metrics = timeline.operations, {}
+    operations = timeline.operations
+    metrics = {}
     if operations:
         metrics["Operations"] = f"{len(operations):,}"
         metrics["Served"] = percent(summary.served_fraction(operations))
@@ -174,6 +197,7 @@ def _statistics(record: Record, timeline: charts.Timeline) -> Iterator[str]:
     if metrics:
         cards = (tag("div", tag("strong", value) + name) for name, value in metrics.items())
         yield tag("div", "".join(cards), class_="metrics")
+
     if operations:
         header, *rows = summary.table(operations)
         table = _table_row("th", header) + "".join(_table_row("td", row) for row in rows)
@@ -189,15 +213,21 @@ def _table_row(cell_tag: str, cells: list[str]) -> str:
 
 
 def _overview(record: Record, timeline: charts.Timeline) -> Iterator[str]:
-    if timeline.end > timeline.start and (chart := charts.overview(timeline)).height:
-        span = _time_range(timeline.start, timeline.end)
-        yield tag("h2", f"Timeline {span}" if timeline.is_zoomed else "Timeline")
-        yield chart.html()
-        folder = "/".join(record.folder.resolve().parts[-3:])
-        start = max(0, _zoom_start(record, timeline))
-        flags = f"--from {start:.2f} --to {start + 0.5:.2f}"
-        command = tag("code", escape(f"{launcher()} report {folder} {flags}"))
-        yield tag("p", f"To zoom in: {command}", class_="note")
+    if timeline.end <= timeline.start:
+        return
+    chart = charts.overview(timeline)
+    if not chart.height:
+        return
+
+    span = _time_range(timeline.start, timeline.end)
+    yield tag("h2", f"Timeline {span}" if timeline.is_zoomed else "Timeline")
+    yield chart.html()
+
+    folder = "/".join(record.folder.resolve().parts[-3:])
+    start = max(0, _zoom_start(record, timeline))
+    flags = f"--from {start:.2f} --to {start + 0.5:.2f}"
+    command = tag("code", escape(f"{launcher()} report {folder} {flags}"))
+    yield tag("p", f"To zoom in: {command}", class_="note")
 
 
 def _zoom_start(record: Record, timeline: charts.Timeline) -> float:
@@ -206,15 +236,18 @@ def _zoom_start(record: Record, timeline: charts.Timeline) -> float:
         return timeline.focus / SECOND - 0.2
     near = timeline.focus or timeline.start
     starts = (op.start for op in timeline.operations)
+    nearest_start = min(starts, key=lambda start: abs(start - near), default=near)
     # The margin is small, because earlier messages could use up MAX_ZOOMED_MESSAGES.
-    return min(starts, key=lambda start: abs(start - near), default=near) / SECOND - 0.01
+    return nearest_start / SECOND - 0.01
 
 
 def _messages(record: Record, timeline: charts.Timeline) -> str:
     """Draws the messages that explain the failure, or else a contiguous range of messages."""
     messages = record.messages
     if timeline.is_zoomed:
-        messages = [each for each in messages if timeline.start <= each.sent_at <= timeline.end]
+        messages = [
+            message for message in messages if timeline.start <= message.sent_at <= timeline.end
+        ]
         messages = messages[:MAX_ZOOMED_MESSAGES]
     elif witness.indices(record) and len(messages) <= MAX_MESSAGES_TO_WEIGH:
         return tag("h2", "Messages related to the first anomaly") + diagram.failure_diagram(record)
@@ -224,6 +257,7 @@ def _messages(record: Record, timeline: charts.Timeline) -> str:
         if timeline.focus:
             first = max(0, first - CONTEXT_MESSAGES)
         messages = messages[first : first + diagram.MAX_MESSAGES]
+
     if not messages:
         return ""
     heading = tag("h2", f"Messages {_time_range(messages[0].sent_at, messages[-1].sent_at)}")
@@ -245,8 +279,10 @@ def _files(folder: Path) -> Iterator[str]:
     if drawings := run_files.drawings(folder):
         yield tag("h2", "Anomaly diagrams", id="drawings")
     for path in drawings[:MAX_DIAGRAMS]:
-        image = tag("a", f'<img src="{quote(str(path))}" alt="">', href=quote(str(path)))
+        url = quote(str(path))
+        image = tag("a", f'<img src="{url}" alt="">', href=url)
         yield tag("h3", escape(str(path))) + tag("div", image, class_="scroll from-right")
+
     yield tag("h2", "Files")
     entries = sorted(path for path in folder.iterdir() if path.name != FILE_NAME)
     yield tag("p", " ".join(_link(folder, path) for path in entries if path.is_file()))
