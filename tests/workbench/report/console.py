@@ -103,7 +103,9 @@ class Console:
 
 
 def _first_warning(record: Record) -> list[Finding]:
-    return [each for each in record.metadata.live_findings if each.severity == "warning"][:1]
+    findings = record.metadata.live_findings
+    warnings = [finding for finding in findings if finding.severity == "warning"]
+    return warnings[:1]
 
 
 def _never_ok(record: Record) -> list[Finding]:
@@ -168,27 +170,34 @@ class Progress(Observer):
         for monitor in self._monitors.copy():
             if findings := monitor(self._record):
                 self._monitors.remove(monitor)
-                text = "\n".join(render(each, self._record) for each in findings)
+                text = "\n".join(render(finding, self._record) for finding in findings)
                 self._console.print(
                     f"\n{text}\nThe test is still running. Press Ctrl-C to stop it.\n"
                 )
                 self._console.flush()
 
-    def line(self, elapsed: int, faults: str) -> str:
-        """Returns the progress line, `elapsed` ns into the run."""
+    def _count_new_completions(self) -> None:
+        """Records the outcomes and latencies of the operations completed since the last call."""
         events = self._record.history[self._events_read :]
         self._events_read += len(events)
         for op in completed_operations(events, self._invocations):
             self._completions[outcome(op)] += 1
             if op.type == "ok":
                 self._latencies.append(op.latency)
-        seconds, total = elapsed / SECOND, self._completions.total()
+
+    def line(self, elapsed: int, faults: str) -> str:
+        """Returns the progress line, `elapsed` ns into the run."""
+        self._count_new_completions()
+        seconds = elapsed / SECOND
+        total = self._completions.total()
+
         parts = [f"{seconds:.0f} of {self._record.options.time_limit:g} s", f"{total:,} operations"]
         if total and seconds:
             served = self._completions["ok"] + self._completions["rejected"]
             parts += [f"{percent(served / total, decimals=0)} served", f"{total / seconds:,.1f}/s"]
         if self._latencies:
             parts.append(f"{milliseconds(median_low(self._latencies))} ms")
+
         if leadership := leader(self.states):
             node_id, term = leadership
             parts.append(f"leader {node_id} (term {term})")
@@ -196,4 +205,7 @@ class Progress(Observer):
         # not use a leader at all.
         elif self.states:
             parts.append("no known leader")
-        return ", ".join([*parts, faults] if faults else parts)
+
+        if faults:
+            parts.append(faults)
+        return ", ".join(parts)

@@ -73,8 +73,10 @@ def tag(name: str, content: str = "", **attributes: object) -> str:
 
     Write `class_` for the attribute class, and `text_anchor` for text-anchor.
     """
-    pairs = ((key.rstrip("_").replace("_", "-"), value) for key, value in attributes.items())
-    markup = "".join(f' {key}="{escape(str(value))}"' for key, value in pairs)
+    markup = ""
+    for key, value in attributes.items():
+        attribute = key.rstrip("_").replace("_", "-")
+        markup += f' {attribute}="{escape(str(value))}"'
     return f"<{name}{markup}>{content}</{name}>"
 
 
@@ -139,8 +141,11 @@ TXN_LEFT = 60  # leaves room for the arrow back to T1
 
 def _draw_cycle(finding: Finding, record: Record) -> str:
     """Draws the transactions of a cycle from top to bottom, with an edge back to the first."""
-    drawing, fields = Drawing(), Fields(finding, record)
-    top = y = drawing.text(MARGIN, MARGIN, headline(finding, record)) + LINE_HEIGHT
+    fields = Fields(finding, record)
+    drawing = Drawing()
+    top = drawing.text(MARGIN, MARGIN, headline(finding, record)) + LINE_HEIGHT
+
+    y = top
     steps = zip(finding.events, fields.ops, edge_lines(fields), strict=True)
     for number, (index, event, edge) in enumerate(steps, 1):
         op = record.events[index]
@@ -149,12 +154,17 @@ def _draw_cycle(finding: Finding, record: Record) -> str:
         width = CHAR_WIDTH * len(label) + 20
         drawing.box(TXN_LEFT, y, width, classes, show(op.value, MAX_EXCERPT_CHARS))
         drawing.text(TXN_LEFT + 10, y + 9, label)
-        box_bottom, is_last = y + BOX_HEIGHT, number == len(fields.ops)
+
+        box_bottom = y + BOX_HEIGHT
+        is_last = number == len(fields.ops)
         y = drawing.text(TXN_LEFT + 30, box_bottom + 5, edge, "bad" if is_last else "") + 5
         if not is_last:
             drawing.arrow([(TXN_LEFT + 15, box_bottom), (TXN_LEFT + 15, y)])
-    bend, start, end = TXN_LEFT - 30, box_bottom - LINE_HEIGHT, top + LINE_HEIGHT
-    drawing.arrow([(TXN_LEFT, start), (bend, start), (bend, end), (TXN_LEFT, end)], "bad")
+
+    # The last edge runs up the left side, from the middle of the last box to that of the first.
+    bend_x = TXN_LEFT - 30
+    from_y, to_y = box_bottom - LINE_HEIGHT, top + LINE_HEIGHT
+    drawing.arrow([(TXN_LEFT, from_y), (bend_x, from_y), (bend_x, to_y), (TXN_LEFT, to_y)], "bad")
     drawing.text(TXN_LEFT + 30, y, "So T1 precedes itself, which is a contradiction.", "bad")
     return drawing.svg()
 
@@ -177,17 +187,20 @@ def _draw_linearizations(analysis: Analysis, record: Record) -> str:
     """
     failed, finding = analysis.failed, analysis.finding
     assert failed and finding
-    drawing, fields = Drawing(), Fields(finding, record)
+    fields = Fields(finding, record)
+    drawing = Drawing()
     y = drawing.text(MARGIN, MARGIN, fields.fill("The history of {key} is not linearizable"))
     y = drawing.text(MARGIN, y, render(finding, record), "bad") + LINE_HEIGHT
 
+    # Draw a track for each process, and on it a box for each operation.
     ops = _relevant_operations(analysis, failed)
     extents = _horizontal_extents(ops)
     track_right = max(right for _, right in extents.values())
     clients = {op.process: fields.event(op.invocation.index).client for op in ops}
     tops = {}
     for process in sorted(clients, key=int):
-        tops[process], middle = y, y + BOX_HEIGHT / 2
+        tops[process] = y
+        middle = y + BOX_HEIGHT / 2
         drawing.text(MARGIN, y + 7, clients[process])
         drawing.arrow([(TRACK_LEFT, middle), (track_right, middle)], "track")
         y += TRACK_HEIGHT
@@ -203,17 +216,21 @@ def _draw_linearizations(analysis: Analysis, record: Record) -> str:
         earliest = [extents[step.operation.invocation.index][0] + STEP_SPACING for step in path]
         xs = accumulate(earliest, lambda previous, x: max(previous + STEP_SPACING, x))
         ys = [tops[step.operation.process] + offset for step in path]
-        for step, segment in zip(path[1:], pairwise(zip(xs, ys, strict=True)), strict=True):
+        segments = pairwise(zip(xs, ys, strict=True))
+        for step, segment in zip(path[1:], segments, strict=True):
             title = f"{_label(step.operation)}: {show(step.before)} → {show(step.after)}"
             drawing.arrow(segment, "bad" if step is path[-1] else "", title)
+
         order = ", ".join(_label(step.operation) for step in path[:-1]) or "no operations"
         caption = (
             f"{number}. Starting from {show(path[0].before)}: {order}. "
             f"The value is then {show(path[-1].before)}, which rules out {_label(failed)}."
         )
         y = drawing.text(MARGIN, y, caption)
+
     for op in ops:  # drawn last, so that no arrow covers them
-        drawing.text(extents[op.invocation.index][0] + 8, tops[op.process], _label(op))
+        left, _ = extents[op.invocation.index]
+        drawing.text(left + 8, tops[op.process], _label(op))
     return drawing.svg()
 
 
@@ -228,12 +245,14 @@ def _relevant_operations(analysis: Analysis, failed: Operation) -> list[Operatio
     concurrent with `failed`.
     """
     on_paths = {step.operation.invocation.index for path in analysis.final_paths for step in path}
-    start, end = failed.invocation.index, failed.end_index or 0
+    start = failed.invocation.index
+    end = failed.end_index or 0
+
+    def is_concurrent_ok(op: Operation) -> bool:
+        return op.type == "ok" and op.invocation.index < end and op.completion.index > start
+
     return [
-        op
-        for op in analysis.operations
-        if op.invocation.index in on_paths
-        or (op.type == "ok" and op.invocation.index < end and (op.end_index or 0) > start)
+        op for op in analysis.operations if op.invocation.index in on_paths or is_concurrent_ok(op)
     ]
 
 
@@ -245,16 +264,20 @@ def _horizontal_extents(ops: Sequence[Operation]) -> dict[int, tuple[float, floa
     """
     events = {op.invocation.index: op for op in ops}
     events |= {op.end_index: op for op in ops if op.end_index is not None}
+
     extents: dict[int, tuple[float, float]] = {}
     x = float(TRACK_LEFT)
     for index, op in sorted(events.items()):
         x += EVENT_SPACING
-        left, right = extents.get(op.invocation.index, (x, x + CHAR_WIDTH * len(_label(op)) + 16))
+        min_right = x + CHAR_WIDTH * len(_label(op)) + 16
+        left, right = extents.get(op.invocation.index, (x, min_right))
         if index == op.end_index:
             x = right = max(x, right)
         extents[op.invocation.index] = left, right
+
     margin = max(right for _, right in extents.values()) + EVENT_SPACING
     for op in ops:
         if op.end_index is None:
-            extents[op.invocation.index] = extents[op.invocation.index][0], margin
+            left, _ = extents[op.invocation.index]
+            extents[op.invocation.index] = left, margin
     return extents

@@ -51,16 +51,19 @@ def leader(states: Mapping[str, State]) -> tuple[str, int] | None:
 def parse_state(node: str, text: str) -> State | None:
     """Parses a log line. Returns None unless it announces a role for this node."""
     if match := TUTORIAL_ROLE_LINE.search(text):
-        return State(match[1], int(match[2]), match[0])
-    match = ROLE_LINE.fullmatch(text)
-    if not match or match[1] != node:
-        return None
-    return State(match[4].removeprefix("pre-"), int(match[2]), match[3])
+        role, term = match.groups()
+        return State(role, int(term), match[0])
+    if match := ROLE_LINE.fullmatch(text):
+        named_node, term, description, role = match.groups()
+        if named_node == node:
+            return State(role.removeprefix("pre-"), int(term), description)
+    return None
 
 
 def spans(log: Path, until: int) -> Iterator[Span]:
     """Yields the consecutive spans in a node's log, from time 0 to `until` (ns)."""
-    begin, state = 0, State(SILENT)
+    begin = 0
+    state = State(SILENT)
     role = state  # the state to return to after a pause
     for seconds, text in node_log.read(log):
         mark = text.removeprefix(f"{node_log.MARK_PREFIX}{log.stem}: ")
@@ -69,11 +72,15 @@ def spans(log: Path, until: int) -> Iterator[Span]:
             state = State(PAUSED)
         elif mark == "resumed":
             state = role
-        elif mark == "killed" or mark.startswith("start "):
-            state = role = State(DOWN if mark == "killed" else SILENT)
+        elif mark == "killed":
+            state = role = State(DOWN)
+        elif mark.startswith("start "):
+            state = role = State(SILENT)
         elif new_role := parse_state(log.stem, text):
             role = new_role
-            state = state if state.name == PAUSED else role
+            if state.name != PAUSED:
+                state = role
+
         time = min(int(seconds * SECOND), until)
         if state != before and time > begin:
             yield Span(log.stem, begin, time, before)

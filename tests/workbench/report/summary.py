@@ -44,18 +44,23 @@ def summary(record: Record) -> list[str]:
     if not record.operation_count:
         return []
     ops = operations(record.history)
-    rows = table(ops)
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = [
-        "  ".join([name.ljust(widths[0]), *map(str.rjust, cells, widths[1:])])
-        for name, *cells in rows
-    ]
+    lines = _align_columns(table(ops))
     lines.append(f"{percent(served_fraction(ops))} of operations were served. {table_legend(ops)}")
     if messages_per_op := record.messages_per_op:
         lines.append(f"Servers exchanged {messages_per_op:,.2f} messages per operation.")
         if latencies := record.stable_latencies:
             values = ", ".join(f"{name} {latency:,} ms" for name, latency in latencies.items())
             lines[-1] += f" Stable latency: {values}."
+    return lines
+
+
+def _align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
+    """Lays out a table, with its first column aligned left and the others aligned right."""
+    name_width, *widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = []
+    for name, *cells in rows:
+        padded = [cell.rjust(width) for cell, width in zip(cells, widths, strict=True)]
+        lines.append("  ".join([name.ljust(name_width), *padded]))
     return lines
 
 
@@ -72,13 +77,14 @@ def table(ops: Sequence[Operation]) -> list[list[str]]:
 
 
 def _row(name: str, ops: Sequence[Operation]) -> list[str]:
-    counts = Counter(map(outcome, ops))
+    by_outcome = Counter(map(outcome, ops))
+    counts = [f"{by_outcome[column]:,}" for column in OUTCOMES]
     latencies = sorted(op.latency for op in ops if op.type == "ok")
     quantiles = [
         milliseconds(_quantile(latencies, fraction)) if latencies else "-"
         for fraction in LATENCY_QUANTILES.values()
     ]
-    return [name, f"{len(ops):,}", *(f"{counts[each]:,}" for each in OUTCOMES), *quantiles]
+    return [name, f"{len(ops):,}", *counts, *quantiles]
 
 
 def _quantile(sorted_values: Sequence[float], fraction: float) -> float:
@@ -103,22 +109,27 @@ def reason_for_verdict(record: Record, findings: Sequence[Finding]) -> Finding |
     metadata = record.metadata
     reasons = [finding for finding in findings if finding.severity == "reason"]
     if record.validity("workload") is False:
+        # Put the findings of the workload's checker first.
         reasons.sort(key=lambda finding: finding not in metadata.checker_findings)
-    return (
-        metadata.search_reason or metadata.violation or metadata.abort or next(iter(reasons), None)
-    )
+    first_reason = reasons[0] if reasons else None
+    return metadata.search_reason or metadata.violation or metadata.abort or first_reason
 
 
 def caveats(record: Record, findings: Sequence[Finding]) -> str:
     """Returns what qualifies a valid verdict, such as "2 safety warnings and 1 outage", or ""."""
+    warnings = [finding for finding in findings if finding.severity == "warning"]
+    codes = [finding.code for finding in findings]
     counts = {
-        "safety warning": sum(each.severity == "warning" and each.is_safety for each in findings),
-        "outage": sum(each.code == "stopped-serving" for each in findings),
+        "safety warning": sum(warning.is_safety for warning in warnings),
+        "outage": codes.count("stopped-serving"),
         "unconfirmed counterexample": (record.folder / run_files.COUNTEREXAMPLE_FOLDER).exists(),
         "search that tried nothing": record.metadata.is_search_empty,
-        "nemesis that cut no link": any(each.code == "no-link-cut" for each in findings),
+        "nemesis that cut no link": "no-link-cut" in codes,
     }
-    return " and ".join(f"{n:d} {name}{'s' if n > 1 else ''}" for name, n in counts.items() if n)
+    phrases = [
+        f"1 {name}" if count == 1 else f"{count} {name}s" for name, count in counts.items() if count
+    ]
+    return " and ".join(phrases)
 
 
 def describe_failure(record: Record) -> str:
@@ -133,7 +144,12 @@ def results_map(record: Record, findings: Sequence[Finding] = ()) -> Results:
     Scripts grep this file, so Maelstrom's entries keep their order, with :perf first.
     """
     valid = keyed({"valid?": True})
-    entries = {"perf": keyed({"latency-graph": valid, "rate-graph": valid}) | valid}
-    forms = [finding.to_edn() | {Keyword("text"): finding} for finding in findings]
-    results: Results = keyed({**entries, "findings": forms} if forms else entries) | record.results
+    perf = keyed({"latency-graph": valid, "rate-graph": valid}) | valid
+    entries: dict[str, object] = {"perf": perf}
+    if findings:
+        # `rendered` replaces the finding under :text with its text.
+        entries["findings"] = [
+            finding.to_edn() | {Keyword("text"): finding} for finding in findings
+        ]
+    results: Results = keyed(entries) | record.results
     return dict(rendered(results, record))

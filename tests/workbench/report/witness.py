@@ -7,7 +7,7 @@ selects.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from workbench.model.finding import Finding
 from workbench.model.history import Operation
@@ -35,13 +35,13 @@ def indices(record: Record) -> Sequence[int]:
 
 def operations(record: Record) -> list[Operation]:
     """Returns the completed operations that `first_reason` cites, in order of invocation."""
-    cited = filter(None, map(record.operations.get, indices(record)))
+    cited = [record.operations[index] for index in indices(record) if index in record.operations]
     return sorted(cited, key=lambda operation: operation.invocation.index)
 
 
 def nodes(record: Record) -> list[str]:
     """Returns the node that served each of the `operations`."""
-    return [record.options.node_of(int(each.process)) for each in operations(record)]
+    return [record.options.node_of(int(operation.process)) for operation in operations(record)]
 
 
 def message_ids(record: Record) -> set[int]:
@@ -53,19 +53,28 @@ def message_ids(record: Record) -> set[int]:
     reason = first_reason(record)
     ids = set(reason.messages if reason else ())
     for operation in operations(record):
-        client = record.client_of(operation.completion)
-        # The client's previous and next operations may have the same times as this one.
-        previous = record.metadata.requests[operation.invocation.index]
-        last = record.metadata.requests[operation.completion.index]
-        ids.update(
-            message.id
-            for message in record.messages
-            if client in (message.src, message.dest)
-            and operation.start <= message.sent_at <= operation.end
-            for request in [record.request_by_reply.get(message.id, message)]
-            if request.src != client or previous < request.id <= last
-        )
+        ids.update(_message_ids_of(operation, record))
     return ids
+
+
+def _message_ids_of(operation: Operation, record: Record) -> Iterator[int]:
+    """Yields the ids of the messages to and from an operation's client during that operation."""
+    client = record.client_of(operation.completion)
+    messages = [
+        message
+        for message in record.messages
+        if client in (message.src, message.dest)
+        and operation.start <= message.sent_at <= operation.end
+    ]
+
+    # The client's previous and next operations may have the same times as this one, so leave out
+    # their requests, and the replies to them, by id.
+    previous_id = record.metadata.requests[operation.invocation.index]
+    last_id = record.metadata.requests[operation.completion.index]
+    for message in messages:
+        request = record.request_by_reply.get(message.id, message)
+        if request.src != client or previous_id < request.id <= last_id:
+            yield message.id
 
 
 def end(record: Record) -> float:
@@ -77,5 +86,6 @@ def end(record: Record) -> float:
     reason = first_reason(record)
     if reason and reason.messages and reason.time is not None:
         return reason.time
-    cited = operations(record) if len(indices(record)) > 1 else ()
-    return max((operation.end for operation in cited), default=math.inf)
+    if len(indices(record)) < 2:
+        return math.inf
+    return max((operation.end for operation in operations(record)), default=math.inf)
