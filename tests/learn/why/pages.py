@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from difflib import SequenceMatcher
 from html import escape
 from itertools import zip_longest
@@ -75,41 +75,73 @@ def render_player(titles: Sequence[str], rows: Sequence[Row], instead: str = "")
     are collapsed. If the rule prevented that step in the second run, the text `instead` fills the
     gap.
     """
-    views = [view for row in rows for step in row if step for view in step.servers.values()]
-    log_length = max(len(view.log) for view in views if view)
-    divergence = next((n for n, row in enumerate(rows) if runs_differ(row)), 0)
-    selected = divergence if len(titles) > 1 else len(rows) - 1
-    current = [step for step in rows[0] if step]
-    stage, labels, selectors = "", [], []
+    is_comparison = len(titles) > 1
+    divergence = next((number for number, row in enumerate(rows) if runs_differ(row)), 0)
+    selected = divergence if is_comparison else len(rows) - 1
+
+    labels = []
     for number, row in enumerate(rows):
-        previous, current = current, [step or last for step, last in zip(row, current, strict=True)]
-        figures = render_clusters(titles, current, previous, log_length)
-        stage += tag("div", "".join(figures), id=f"t{number}")
-        selectors.append(f"main:has(#s{number}:checked) #t{number}")
-        text = "".join(map(render_step, row[:1] if number < divergence else row))
-        if number == divergence and not row[-1]:
+        if number < divergence:
+            text = render_step(row[0])
+        elif number == divergence and not row[-1]:
             text = render_step(row[0]) + tag("span", escape(instead), class_="good")
-        checked = "checked" if number == selected else ""
-        button = f'<input type="radio" name="step" id="s{number}" {checked}>'
-        is_cause = any(step and step.kind in CAUSES for step in row)
-        labels.append(tag("label", button + text, class_="cause" if is_cause else "effect"))
-    body = tag("div", stage, class_="stage")
+        else:
+            text = "".join(map(render_step, row))
+        labels.append(render_label(number, row, text, is_selected=number == selected))
+
+    body = render_stage(titles, rows)
     if divergence:
         summary = tag("summary", f"{divergence} earlier steps, identical in both runs")
         body += tag("details", summary + "".join(labels[:divergence]))
-    if len(titles) > 1:
+    if is_comparison:
         body += tag("h3", "".join(tag("span", title) for title in titles))
+    body += "".join(labels[divergence:])
+
+    # Selecting a step's radio button, such as #s3, shows its tables on the stage, #t3.
+    selectors = [f"main:has(#s{number}:checked) #t{number}" for number in range(len(rows))]
     style = tag("style", f"{', '.join(selectors)} {{ display: flex; }}")
-    return style + tag("main", body + "".join(labels[divergence:]))
+    return style + tag("main", body)
+
+
+def render_label(number: int, row: Row, text: str, is_selected: bool) -> str:
+    """Renders an item of the list of steps: a radio button, followed by `text`."""
+    checked = "checked" if is_selected else ""
+    button = f'<input type="radio" name="step" id="s{number}" {checked}>'
+    is_cause = any(step and step.kind in CAUSES for step in row)
+    return tag("label", button + text, class_="cause" if is_cause else "effect")
+
+
+def render_stage(titles: Sequence[str], rows: Sequence[Row]) -> str:
+    """Renders the state of each run's cluster after each row."""
+    steps = [step for row in rows for step in row if step]
+    log_length = max(len(view.log) for view in server_views(steps))
+
+    stage = ""
+    previous = [step for step in rows[0] if step]
+    for number, row in enumerate(rows):
+        # A run that has no step in this row keeps its previous state.
+        current = [step or last for step, last in zip(row, previous, strict=True)]
+        figures = render_clusters(titles, current, previous, log_length)
+        stage += tag("div", "".join(figures), id=f"t{number}")
+        previous = current
+    return tag("div", stage, class_="stage")
+
+
+def server_views(steps: Iterable[ScenarioStep]) -> list[ServerView]:
+    """Returns the state of every running server after each of the steps."""
+    return [view for step in steps for view in step.servers.values() if view]
 
 
 def runs_differ(row: Row) -> bool:
     """Whether the two runs differ in this row, in the step's text or in the cluster's state."""
-    visible = [
-        (str(step), [[*cells(view)] for view in step.servers.values()]) if step else None
-        for step in row
-    ]
-    return visible[0] != visible[-1]
+
+    def appearance(step: ScenarioStep | None) -> object:
+        if not step:
+            return None
+        table = [list(cells(view)) for view in step.servers.values()]
+        return str(step), table
+
+    return appearance(row[0]) != appearance(row[-1])
 
 
 def render_step(step: ScenarioStep | None) -> str:
@@ -128,25 +160,40 @@ def render_clusters(
     previous: Sequence[ScenarioStep],
     log_length: int,
 ) -> Iterator[str]:
-    """Renders a table of the servers' state for each run.
-
-    A cell is highlighted if it changed in this step, or if it differs between the runs.
-    """
+    """Renders a table of the servers' state for each run."""
     headers = ["", "", "term", "vote", "x"]
     headers += (f"index {index}" for index in range(1, log_length + 1))
     for title, step, last in zip(titles, current, previous, strict=True):
         table = tag("tr", "".join(tag("th", header) for header in headers))
-        for node_id in step.servers:
-            row = tag("th", node_id)
-            views = (source.servers[node_id] for source in (step, last, *current))
-            for cell, old, *all_runs in zip_longest(*map(cells, views), fillvalue=("", "")):
-                differs = any(cell != other for other in all_runs)
-                marks = " new" * (cell != old) + " differs" * differs
-                row += tag("td", cell[1], class_=cell[0] + marks)
-            table += tag("tr", row)
+        for node_id, view in step.servers.items():
+            in_all_runs = [run_step.servers[node_id] for run_step in current]
+            row = render_server(view, last.servers[node_id], in_all_runs)
+            table += tag("tr", tag("th", node_id) + row)
+
         caption = tag("figcaption", title)
         delayed = f"Delayed: {joined(step.delayed)}" if step.delayed else ""
         yield tag("figure", caption + tag("table", table) + tag("p", delayed, class_="delayed"))
+
+
+def render_server(
+    view: ServerView | None, previous: ServerView | None, in_all_runs: Sequence[ServerView | None]
+) -> str:
+    """Renders the cells of a server's row.
+
+    A cell is highlighted if it changed in this step, or if it differs between the runs.
+    """
+    columns = zip_longest(
+        cells(view), cells(previous), *map(cells, in_all_runs), fillvalue=("", "")
+    )
+    row = ""
+    for cell, previous_cell, *counterparts in columns:
+        classes, content = cell
+        if cell != previous_cell:
+            classes += " new"
+        if any(cell != other for other in counterparts):
+            classes += " differs"
+        row += tag("td", content, class_=classes)
+    return row
 
 
 def cells(view: ServerView | None) -> Iterator[Cell]:
@@ -163,18 +210,25 @@ def cells(view: ServerView | None) -> Iterator[Cell]:
             content = tag("small", entry.label)
         else:
             content = tag("small", f"term {entry.term}") + entry.label
-        yield "entry committed" if index <= view.commit_index else "entry", content
+        classes = "entry committed" if index <= view.commit_index else "entry"
+        yield classes, content
 
 
 def render_sources(rule: SafetyRule) -> str:
     """Renders the rule, its source, and the code that implements it before and after mutation."""
-    (location, lines), *others = (locate(each, edit.old) for each, edit in rule.mutants.items())
     mutant = rule.mutants[rule.program]
+    location, lines = locate(rule.program, mutant.old)
+    for program, edit in rule.mutants.items():
+        if program is not rule.program:
+            other_location, _ = locate(program, edit.old)
+            location += f"; see also {other_location}"
+
+    mutated_lines = lines.replace(mutant.old, mutant.new)
     code = ""
-    for name, text in ("ins", lines), ("del", lines.replace(mutant.old, mutant.new)):
+    for name, text in ("ins", lines), ("del", mutated_lines):
         uncommented = dedent(re.sub("  #.*", "", text))
         code += tag(name, escape(uncommented.strip()) or "(line removed)")
-    location += "".join(f"; see also {other}" for other, _ in others)
+
     statement = tag("p", escape(rule.statement) + tag("cite", f"See {escape(rule.source)}"))
     return tag("div", statement + tag("pre", code + tag("cite", location)), class_="sources")
 
@@ -183,12 +237,24 @@ def locate(program: ModuleType, text: str) -> tuple[str, str]:
     """Finds text in a program. Returns its location ("raft.py, line 7") and its whole lines."""
     path = Path(str(program.__file__))
     before, _, after = path.read_text("utf-8").partition(text)
-    lines = before.split("\n")
-    return f"{path.name}, line {len(lines)}", lines[-1] + text + after.partition("\n")[0]
+    line_number = before.count("\n") + 1
+    line_start = before.rpartition("\n")[-1]
+    line_end = after.partition("\n")[0]
+    return f"{path.name}, line {line_number}", line_start + text + line_end
 
 
 def link(rule: SafetyRule) -> str:
     return tag("a", escape(rule.title), href=f"{rule.slug}.html")
+
+
+def render_navigation(rule: SafetyRule) -> str:
+    position = RULES.index(rule)
+    links = [tag("a", "All rules", href="index.html")]
+    if position > 0:
+        links.append(f"Previous: {link(RULES[position - 1])}")
+    if position + 1 < len(RULES):
+        links.append(f"Next: {link(RULES[position + 1])}")
+    return tag("nav", " ".join(links))
 
 
 def paragraph(heading: str, *sentences: str) -> str:
@@ -208,19 +274,16 @@ def render_rule(rule: SafetyRule) -> str:
     with tempfile.TemporaryDirectory() as folder:
         mutant = rule.run(Path(folder, "mutant"), rule.program, mutate=True)
         original = rule.run(Path(folder, "original"), rule.program)
-    position = RULES.index(rule)
-    links = [tag("a", "All rules", href="index.html")]
-    links += [f"Previous: {link(earlier)}" for earlier in RULES[:position][-1:]]
-    links += [f"Next: {link(later)}" for later in RULES[position + 1 :][:1]]
+
     notes = [LEGEND, DIFFERENCE_NOTE, RAFT_NOTE if rule.program is raft else SIMPLE_RAFT_NOTE]
-    views = (view for step in mutant.steps for view in step.servers.values() if view)
-    if any(entry.key == "y" for view in views for entry in view.log):
+    if any(entry.key == "y" for view in server_views(mutant.steps) for entry in view.log):
         notes.append(Y_NOTE)
     two_leaders = TWO_LEADERS if rule.violates is Invariant.ELECTION_SAFETY else ""
-    rows = [*align(mutant.steps, original.steps)]
+    rows = list(align(mutant.steps, original.steps))
+
     parts = [
         STYLE,
-        tag("nav", " ".join(links)),
+        render_navigation(rule),
         tag("h1", escape(rule.title)),
         paragraph("Without this rule:", rule.consequence),
         render_sources(rule),
