@@ -75,9 +75,11 @@ class EntryView(NamedTuple):
         if isinstance(entry, dict):
             term, op = entry["term"], entry["op"]
         else:
-            term, op = entry[0], operation_of(entry[1])
+            term = entry[0]
+            op = operation_of(entry[1])
         if op["type"] == "write":
-            return cls(term, "write", "x" if op["key"] == 1 else "y", op["value"])
+            key = "x" if op["key"] == 1 else "y"
+            return cls(term, "write", key, op["value"])
         return cls(term, op["type"])
 
     @property
@@ -100,6 +102,11 @@ class ServerView(NamedTuple):
     x: int | None  # the value of x in its state machine
     unreachable: tuple[str, ...]  # the peers that it is cut off from
 
+    @property
+    def snapshot_index(self) -> int:
+        """The last index that the server's snapshot has replaced, or 0 if there is none."""
+        return self.log.count(SNAPSHOT)
+
 
 class ScenarioStep(NamedTuple):
     """One event in a scenario, and the state of the cluster after it."""
@@ -117,63 +124,91 @@ class ScenarioStep(NamedTuple):
 
 def name_entries(entries: Sequence[EntryView]) -> str:
     """Returns a phrase such as "x=1 and the term-2 no-op"."""
-    names = (
-        {"read": "the read", "no-op": f"the term-{entry.term} no-op"}.get(entry.type, entry.label)
-        for entry in entries
-    )
-    return joined([*dict.fromkeys(names)])
+    distinct_names = list(dict.fromkeys(map(_name_entry, entries)))
+    return joined(distinct_names)
+
+
+def _name_entry(entry: EntryView) -> str:
+    if entry.type == "read":
+        return "the read"
+    if entry.type == "no-op":
+        return f"the term-{entry.term} no-op"
+    return entry.label
 
 
 def name_message(message: Message) -> str:
     """Returns a phrase such as "n2's vote (term 1)", which does not name the recipient."""
     src, body = message["src"], message["body"]
     if "entries" in body:
-        return f"{src}'s AppendEntries with {name_entries([*map(EntryView.of, body['entries'])])}"
+        entries = [EntryView.of(entry) for entry in body["entries"]]
+        return f"{src}'s AppendEntries with {name_entries(entries)}"
     term = f" (term {body['term']})" if body["type"] != "forward" else ""
     return f"{src}'s {MESSAGE_NAMES[body['type']]}{term}"
 
 
 def describe_turn(node_id: str, old: ServerView, new: ServerView) -> tuple[Kind, str]:
     """Describes how a server's state changed from `old` to `new`. The text is "" if it did not."""
-    kind, actions = Kind.OTHER, []
-    if new.role == "leader" != old.role:
-        kind, actions = Kind.ELECTED, [f"became leader of term {new.term}"]
-    elif new.role == "pre-candidate" != old.role:
-        kind, actions = Kind.CAMPAIGN, [f"requested pre-votes for term {new.term + 1}"]
-    elif new.vote == node_id and new.term > old.term:
-        kind, actions = Kind.CAMPAIGN, [f"requested votes for term {new.term}"]
-    elif new.vote not in (None, node_id) and (new.vote, new.term) != (old.vote, old.term):
-        actions = [f"voted for {new.vote} in term {new.term}"]
-    elif new.term > old.term:
-        actions = [f"advanced to term {new.term}"]
-    if old.role == "leader" != new.role:
-        kind, actions = Kind.STEPPED_DOWN, [*actions, "stepped down"]
+    kind, actions = _election_changes(node_id, old, new)
+    if old.role == "leader" and new.role != "leader":
+        kind = Kind.STEPPED_DOWN
+        actions.append("stepped down")
     return kind, joined([*actions, *_log_changes(old, new), *_commits(old, new)])
 
 
+def _election_changes(node_id: str, old: ServerView, new: ServerView) -> tuple[Kind, list[str]]:
+    """Describes a server's victory, campaign, vote or new term: the first of these that applies."""
+    if new.role == "leader" and old.role != "leader":
+        return Kind.ELECTED, [f"became leader of term {new.term}"]
+    if new.role == "pre-candidate" and old.role != "pre-candidate":
+        return Kind.CAMPAIGN, [f"requested pre-votes for term {new.term + 1}"]
+    if new.vote == node_id and new.term > old.term:
+        return Kind.CAMPAIGN, [f"requested votes for term {new.term}"]
+    is_new_vote = (new.vote, new.term) != (old.vote, old.term)
+    if is_new_vote and new.vote not in (None, node_id):
+        return Kind.OTHER, [f"voted for {new.vote} in term {new.term}"]
+    if new.term > old.term:
+        return Kind.OTHER, [f"advanced to term {new.term}"]
+    return Kind.OTHER, []
+
+
 def _log_changes(old: ServerView, new: ServerView) -> Iterator[str]:
-    length = min(len(old.log), len(new.log))
-    common = next((n for n in range(length) if SNAPSHOT != new.log[n] != old.log[n]), length)
+    common = _common_prefix_length(old.log, new.log)
     removed, added = old.log[common:], new.log[common:]
     source = "" if new.role == "leader" else f" from {new.leader}"
-    if (index := new.log.count(SNAPSHOT)) != old.log.count(SNAPSHOT):
+
+    if new.snapshot_index != old.snapshot_index:
         verb = "took" if new.commit_index == old.commit_index else "installed"
-        yield f"{verb} a snapshot up to index {index}"
+        yield f"{verb} a snapshot up to index {new.snapshot_index}"
     elif removed and added:
         yield f"replaced {name_entries(removed)} with {name_entries(added)}{source}"
     elif removed:
         yield f"deleted {name_entries(removed)} from its log"
-    elif added and new.role != "leader":
+    elif new.role == "leader":
+        yield from _leader_appends(old, added)
+    elif added:
         yield f"appended {name_entries(added)}{source}"
+
+
+def _common_prefix_length(old_log: Sequence[EntryView], new_log: Sequence[EntryView]) -> int:
+    """Counts the leading entries that are unchanged, or that a snapshot has replaced."""
+    for position, (old, new) in enumerate(zip(old_log, new_log, strict=False)):
+        if new not in (old, SNAPSHOT):
+            return position
+    return min(len(old_log), len(new_log))
+
+
+def _leader_appends(old: ServerView, added: Sequence[EntryView]) -> Iterator[str]:
     # Don't mention a new leader's no-op, since every election appends one.
-    elif added := added if old.role == "leader" else added[1:]:
+    entries = added if old.role == "leader" else added[1:]
+    if entries:
         writes = {(entry.key, entry.value) for entry in old.log if entry.type == "write"}
-        is_repeat = any((entry.key, entry.value) in writes for entry in added)
-        yield f"appended {name_entries(added)}{' again' if is_repeat else ''}"
+        is_repeat = any((entry.key, entry.value) in writes for entry in entries)
+        yield f"appended {name_entries(entries)}{' again' if is_repeat else ''}"
 
 
 def _commits(old: ServerView, new: ServerView) -> Iterator[str]:
-    if entries := new.log[max(old.commit_index, new.log.count(SNAPSHOT)) : new.commit_index]:
+    start = max(old.commit_index, new.snapshot_index)
+    if entries := new.log[start : new.commit_index]:
         names = name_entries(entries)
         yield f"committed {names}" if new.role == "leader" else f"marked {names} as committed"
         if entries[-1].key == "x" and entries[-1].value != new.x:

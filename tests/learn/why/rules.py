@@ -70,13 +70,16 @@ class SafetyRule:
             )
         else:
             scenario = Scenario(module, self.size, self.elected)
+
         scenario.play(self.script)
         if not mutate:
             scenario.finish()
+
         violations = [step.violation for step in scenario.steps]
         # Drop the steps after a client first sees an anomaly, so that the page ends there.
         if Invariant.LINEARIZABILITY in violations:
-            del scenario.steps[violations.index(Invariant.LINEARIZABILITY) + 1 :]
+            first_anomaly = violations.index(Invariant.LINEARIZABILITY)
+            del scenario.steps[first_anomaly + 1 :]
         return scenario
 
 
@@ -90,6 +93,7 @@ def load_copy(program: ModuleType, mutant: Mutant | None) -> ModuleType:
         count = source.count(mutant.old)
         assert count == 1, f"expected one occurrence in {path}, found {count}: {mutant.old}"
         source = source.replace(mutant.old, mutant.new)
+
     module = ModuleType(f"copy_of_{program.__name__}")
     module.__file__ = str(path)
     # Register the module, because @dataclass looks up a class's module in sys.modules.

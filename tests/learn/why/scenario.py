@@ -55,6 +55,16 @@ class ReadResult(NamedTuple):
     acknowledged: int | None
 
 
+def _describe_reply(completion: Op) -> str:
+    value, code = completion.value, completion.error
+    if completion.f == "write":
+        result = f"failed (error {code})" if code else "succeeded"
+        return f"writing x={value} {result}"
+    if code == UNAVAILABLE:
+        return f"no known leader (error {code})"
+    return f"x={value}" if value else "x does not exist"
+
+
 class Scenario(BaseCluster[Any]):
     """Servers n1, n2, ..., and clients that write 1, 2, ... to x (key 1) and read it back.
 
@@ -127,6 +137,7 @@ class Scenario(BaseCluster[Any]):
             self.nodes[node_id].on_drained(partial(self._end_turn, node_id))
             log = self._view(node_id).log
             lost += [entry for entry in self.logs_at_crash.get(node_id, ()) if entry not in log]
+
         if self.steps:
             action = f"restarted without {name_entries(lost)}" if lost else "restarted"
             self._record(Kind.FAULT, action, *node_ids)
@@ -165,10 +176,11 @@ class Scenario(BaseCluster[Any]):
 
     def release(self, *senders: str) -> None:
         """Delivers the delayed messages from these senders (by default, all), in order."""
-        released = [m for m in self.delayed if m["src"] in (senders or self.ids)]
+        sources = senders or self.ids
+        released = [message for message in self.delayed if message["src"] in sources]
         for _, group in groupby(released, name_message):
-            copies = [*group]  # the same message, sent to several peers
-            self.delayed = [m for m in self.delayed if m not in copies]
+            copies = list(group)  # the same message, sent to several peers
+            self.delayed = [message for message in self.delayed if message not in copies]
             self._record_message(Kind.RELEASE, "finally arrived", copies[0])
             for message in copies:
                 self.mail.appendleft(message)
@@ -190,11 +202,13 @@ class Scenario(BaseCluster[Any]):
         election. To explain why they did not, a step reports that the leader stalled.
         """
         reachable = [id for id in self.rafts if not self.is_cut(node_id, id)]
-        for id in self.rafts:
-            linked = [other for other in reachable if other != id and not self.is_cut(id, other)]
-            has_followers = any(self._view(other).leader == id for other in linked)
-            if self._view(id).role == "leader" and id != node_id and has_followers:
-                self._record(Kind.FAULT, "stalled for longer than an election timeout", id)
+        rivals = [id for id in self.rafts if id != node_id and self._view(id).role == "leader"]
+        for rival in rivals:
+            linked = [id for id in reachable if id != rival and not self.is_cut(rival, id)]
+            has_followers = any(self._view(id).leader == rival for id in linked)
+            if has_followers:
+                self._record(Kind.FAULT, "stalled for longer than an election timeout", rival)
+
         latest = max(self.rafts[id].term for id in reachable)
         while self.rafts[node_id].term <= latest:
             self.campaign(node_id)
@@ -227,15 +241,20 @@ class Scenario(BaseCluster[Any]):
 
     def finish(self) -> None:
         """Heals the network so that waiting clients get replies, and records only the key steps."""
-        start, old_term = len(self.steps), self.latest_term
+        start = len(self.steps)
+        old_term = self.latest_term
         if self.cuts:
             self.heal()
         self.stop_delaying()
         self._settle()
+
         steps = self.steps[start:]
         del self.steps[start:]
-        if not any(step.kind is Kind.REPLY for step in steps):
-            return
+        if any(step.kind is Kind.REPLY for step in steps):
+            self._record_key_steps(steps, old_term)
+
+    def _record_key_steps(self, steps: Sequence[ScenarioStep], old_term: int) -> None:
+        """Records a short version of `steps`, which began when `old_term` was the latest term."""
         elected = f"became leader of term {self.latest_term}"
         if self.latest_term > old_term + 1:
             elected += " after several elections"
@@ -300,8 +319,9 @@ class Scenario(BaseCluster[Any]):
         body = message["body"]
         if body["type"] not in self.delayed_types or body.get("pre_vote") or self.lost(message):
             return False
-        terms = (EntryView.of(entry).term for entry in body.get("entries", ()))
-        return "entries" not in body or body["term"] in terms
+        if "entries" not in body:
+            return True
+        return any(EntryView.of(entry).term == body["term"] for entry in body["entries"])
 
     # Recording steps
 
@@ -310,10 +330,12 @@ class Scenario(BaseCluster[Any]):
     ) -> None:
         """Adds a step, or merges it into the previous one if another server just did the same."""
         if self.steps and self.steps[-1].action == action:
-            if {*subjects} <= {*self.steps[-1].subjects}:
+            if set(subjects) <= set(self.steps[-1].subjects):
                 return
-            if {*subjects} <= {*self.ids}:
-                subjects = tuple(dict.fromkeys([*self.steps.pop().subjects, *subjects]))
+            if set(subjects) <= set(self.ids):
+                previous = self.steps.pop()
+                subjects = tuple(dict.fromkeys([*previous.subjects, *subjects]))
+
         servers = {id: self._view(id) if id in self.rafts else None for id in self.ids}
         delayed = [*dict.fromkeys(map(name_message, self.delayed))]
         self.steps.append(ScenarioStep(kind, subjects, action, servers, delayed, violation))
@@ -332,9 +354,13 @@ class Scenario(BaseCluster[Any]):
         if not conflicts or (leader, conflicts) in self.false_acks:
             return
         self.false_acks.add((leader, conflicts))
-        if (self.steps[-1].kind, self.steps[-1].subjects) == (Kind.FALSE_ACK, (follower,)):
+
+        previous = self.steps[-1]
+        if previous.kind is Kind.FALSE_ACK and previous.subjects == (follower,):
             self.steps.pop()  # superseded by the new step, which covers more of the log
-        ours, theirs = map(name_entries, zip(*conflicts, strict=True))
+
+        ours = name_entries([entry for entry, _ in conflicts])
+        theirs = name_entries([entry for _, entry in conflicts])
         conflict = f"has {ours} where {leader} has {theirs}"
         action = f"acknowledged {leader}'s log up to index {end}, but {conflict}"
         self._record(Kind.FALSE_ACK, action, follower)
@@ -348,9 +374,11 @@ class Scenario(BaseCluster[Any]):
         return "its own log is more up-to-date"
 
     def _why_append_rejected(self, follower: str, leader: str) -> str:
-        if (term := self.rafts[leader].term) < self.rafts[follower].term:
+        term = self.rafts[leader].term
+        if term < self.rafts[follower].term:
             return f"term {term} is stale"
-        index, log = self.incoming["prev_log_index"], self._view(follower).log
+        index = self.incoming["prev_log_index"]
+        log = self._view(follower).log
         if index > len(log):
             return f"{follower} has no entry at index {index}"
         terms = f"{log[index - 1].term}, not {self.incoming['prev_log_term']}"
@@ -378,11 +406,12 @@ class Scenario(BaseCluster[Any]):
         """Sends a request from a new client, and adds it to the history."""
         process = sum(op.type == "invoke" for op in self.history)
         client = f"c{process + 1}"
-        op = Op(process, "invoke", body["type"], body.get("value"), 0, len(self.history))
+        op = Op(process, "invoke", body["type"], body.get("value"), time=0, index=len(self.history))
         self.pending[client] = op
         self.history.append(op)
         self.request(node_id, body, client)
         self.deliver()
+
         view = self._view(node_id)
         lacks_majority = 2 * len(view.unreachable) >= len(self.ids)
         if client in self.pending and view.role == "leader" and lacks_majority:
@@ -390,19 +419,16 @@ class Scenario(BaseCluster[Any]):
 
     def _complete(self, node_id: str, client: str, body: Body) -> None:
         """Adds a reply to the history, and checks that the history is still linearizable."""
-        op, code = self.pending.pop(client), body.get("code")
-        value, index = op.value or body.get("value"), len(self.history)
-        op = replace(op, type="fail" if code else "ok", value=value, index=index, error=code)
+        invocation = self.pending.pop(client)
+        code = body.get("code")
+        value = invocation.value or body.get("value")  # the value written, or else the value read
+        type = "fail" if code else "ok"
+        op = replace(invocation, type=type, value=value, index=len(self.history), error=code)
         self.history.append(op)
-        if op.f == "write":
-            reply = f"writing x={value} {f'failed (error {code})' if code else 'succeeded'}"
-        elif code == UNAVAILABLE:
-            reply = f"no known leader (error {code})"
-        else:
-            reply = f"x={value}" if value else "x does not exist"
+
         if op.f == "read" and node_id != self.read_node:
             self._record(Kind.READ_FORWARDED, f"forwarded the read to {node_id}", self.read_node)
-        self._record(Kind.REPLY, f"replied to the client: {reply}", node_id)
+        self._record(Kind.REPLY, f"replied to the client: {_describe_reply(op)}", node_id)
         if op.f == "read":
             self._check_read(value)
 
@@ -418,14 +444,16 @@ class Scenario(BaseCluster[Any]):
 
     def _end_turn(self, node_id: str) -> None:
         """Records and checks what a server just did. Runs before the server's messages are sent."""
-        old, new = self.steps[-1].servers[node_id], self._view(node_id)
+        old = self.steps[-1].servers[node_id]
+        new = self._view(node_id)
         if old:
             kind, action = describe_turn(node_id, old, new)
             if action:
                 self._record(kind, action, node_id)
+
         if new.role == "leader":
             self._check_election_safety(node_id, new.term)
-        self._check_state_machine_safety(node_id, snapshot_index=new.log.count(SNAPSHOT))
+        self._check_state_machine_safety(node_id, new.snapshot_index)
 
     def _check_election_safety(self, leader: str, term: int) -> None:
         leaders = self.leaders.setdefault(term, [])
@@ -443,7 +471,8 @@ class Scenario(BaseCluster[Any]):
             if index > len(self.applied):
                 self.applied.append(entry)
             elif (other := self.applied[index - 1]) != entry:
-                ours, theirs = (name_entries([EntryView.of(each)]) for each in (entry, other))
+                ours = name_entries([EntryView.of(entry)])
+                theirs = name_entries([EntryView.of(other)])
                 action = f"applied {ours} at index {index}, where another server applied {theirs}"
                 self._record_violation(Invariant.STATE_MACHINE_SAFETY, action, node_id)
                 break
@@ -481,7 +510,8 @@ class RaftScenario(Scenario):
 
         def start() -> None:
             storage = self.module.FileStorage(node, self.folder)
-            server.start(storage, *(storage.load() or first_state))
+            hard_state, log = storage.load() or first_state
+            server.start(storage, hard_state, log)
 
         node.on_init(start)
         return server
@@ -580,13 +610,17 @@ class RaftScenario(Scenario):
 
     def _view(self, node_id: str) -> ServerView:
         server = self.rafts[node_id]
-        role, log = role_of(server), server.log
+        role = role_of(server)
+        if role == "pre-candidate" and not self.pre_votes:
+            role = "follower"
+        compacted = [SNAPSHOT] * server.log.base
+        entries = [EntryView.of(entry) for entry in server.log.after(server.log.base)]
         return ServerView(
-            role="follower" if role == "pre-candidate" and not self.pre_votes else role,
+            role=role,
             term=server.term,
             vote=server.voted_for,
             leader=server.role.leader,
-            log=(*[SNAPSHOT] * log.base, *map(EntryView.of, log.after(log.base))),
+            log=tuple(compacted + entries),
             commit_index=server.commit_index,
             x=self.servers[node_id].state_machine.map.get(1),
             unreachable=self._unreachable(node_id),
