@@ -140,3 +140,8 @@ def test_finds_a_stack_trace_among_other_output(text: str) -> None:
     expected = FAILURES[text]
     detected = [*logged_errors(["n0 term 1: follower", *text.split("\n"), "n0 goes on", ""])]
     assert detected == ([expected] if expected else [])
+
+
+def test_an_error_ends_where_the_next_one_starts() -> None:
+    lines = ["panic: a", "\t/home/me/main.go:12", "panic: b"]
+    assert [*logged_errors(lines)] == [("panic: a", "/home/me/main.go:12"), ("panic: b", "")]

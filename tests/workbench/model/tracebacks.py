@@ -31,7 +31,8 @@ GROUP_MARGIN = re.compile(r"^ +\| ")  # of the tracebacks in Python's ExceptionG
 INNER_PREFIX = " ---> "  # introduces an inner exception in C#
 STACK_FRAME = re.compile(r"\s+at \S.*[)\d]$")  # JavaScript, Java or C#
 SOURCE_LOCATION = re.compile(
-    r'File "(.+?)", line (\d+)|((?:file://)?[^\s"\'(:]+\.\w+)(?::(?:line )?| on line )(\d+)'
+    r'File "(?P<python_path>.+?)", line (?P<python_line>\d+)|'
+    r'(?P<path>(?:file://)?[^\s"\'(:]+\.\w+)(?::(?:line )?| on line )(?P<line>\d+)'
 )
 NODE_PY = Path(__file__).resolve().parents[3] / "node.py"
 LIBRARY_FRAME = re.compile(  # frames outside the user's code
@@ -50,42 +51,73 @@ class LoggedError(NamedTuple):
 
 def logged_errors(lines: Iterable[str]) -> Iterator[LoggedError]:
     """Yields each error found in a node's stderr."""
-    error = ""  # the error whose frames are being read, in languages that print it first
-    places: list[str] = []  # the user's frames so far, in the order printed
+    # At most one stack trace is open at a time: `in_python` is set, or `error`, or neither.
     in_python = False
+    error = ""  # the error whose frames are being read, in languages that print it first
+    places: list[str] = []  # the user's frames in the open trace, in the order printed
     previous = ""
-    for raw_line in lines:
-        line = GROUP_MARGIN.sub("", GO_INTERLEAVED_LOG.sub(r"\1", raw_line))
+    for line in map(_without_noise, lines):
         is_indented = line[:1].isspace()
-        if in_python and not is_indented:  # the error that ends a Python traceback
-            yield _logged_error(line, places[::-1])
-            places, in_python = [], False
-        elif in_python:
-            places += _places(line)
-        elif PYTHON_TRACEBACK.match(line) or ERROR_START.search(line):
+        if in_python:
+            if is_indented:
+                places += _places(line)
+            else:  # the error that ends a Python traceback
+                yield _logged_error(line, places[::-1])
+                in_python = False
+
+        elif _starts_trace(line):
             if error:
                 yield _logged_error(error, places)
             in_python = bool(PYTHON_TRACEBACK.match(line))
-            error, places = "" if in_python else line, _places(line)
-        elif not error and STACK_FRAME.match(line) and re.match(rf"\S|{INNER_PREFIX}", previous):
+            error = "" if in_python else line
+            places = _places(line)
+
+        elif error:
+            if is_indented:
+                places += _places(line)
+            elif error.endswith(":"):  # Rust prints the message on the line after the location
+                error += f" {line}"
+            elif places:  # the innermost of the user's frames has been read
+                yield _logged_error(error, places)
+                error = ""
+
+        elif _is_first_frame(line, previous):
             # JavaScript, Java and C# have no fixed prefix for an error, so take the line before the
             # first stack frame.
-            error, places = previous.removeprefix(INNER_PREFIX), _places(line)
-        elif error and is_indented:
-            places += _places(line)
-        elif error.endswith(":"):  # Rust prints the message on the line after the location
-            error += f" {line}"
-        elif error and places:
-            yield _logged_error(error, places)
-            error, places = "", []
+            error = previous.removeprefix(INNER_PREFIX)
+            places = _places(line)
+
         previous = line
+
     if error:
         yield _logged_error(error, places)
 
 
+def _without_noise(line: str) -> str:
+    """Removes another goroutine's log output, and the margin of an ExceptionGroup."""
+    line = GO_INTERLEAVED_LOG.sub(r"\1", line)
+    return GROUP_MARGIN.sub("", line)
+
+
+def _starts_trace(line: str) -> bool:
+    return bool(PYTHON_TRACEBACK.match(line) or ERROR_START.search(line))
+
+
+def _is_first_frame(line: str, previous: str) -> bool:
+    """Whether `line` is a stack frame that follows an unindented line or an inner exception."""
+    return bool(STACK_FRAME.match(line) and re.match(rf"\S|{INNER_PREFIX}", previous))
+
+
 def _places(line: str) -> list[str]:
-    match = None if LIBRARY_FRAME.search(line) else SOURCE_LOCATION.search(line)
-    return [f"{match[1] or match[3]}:{match[2] or match[4]}"] if match else []
+    """Returns ["path:line"] if the line names a location in the user's code, and otherwise []."""
+    if LIBRARY_FRAME.search(line):
+        return []
+    match = SOURCE_LOCATION.search(line)
+    if not match:
+        return []
+    path = match["python_path"] or match["path"]
+    line_number = match["python_line"] or match["line"]
+    return [f"{path}:{line_number}"]
 
 
 def _logged_error(error: str, places: list[str]) -> LoggedError:
