@@ -170,6 +170,7 @@ def read_forms(text: str) -> Iterator[tuple[int, Any]]:
         if kind is None:
             continue
         begin, word = token.start(kind), token[kind]
+
         try:
             if kind == "atom":
                 form = _atom(word)
@@ -200,6 +201,8 @@ def read_forms(text: str) -> Iterator[tuple[int, Any]]:
         except ValueError as error:
             error_line = line + text.count("\n", counted, begin)
             raise EDNError(error_line, str(error), kind == "unterminated") from None
+
+        # A form is complete: drop it, add it to the open collection, or yield it.
         if forms and forms[-1] is _DISCARD:
             forms.pop()
         elif outer:
@@ -208,11 +211,14 @@ def read_forms(text: str) -> Iterator[tuple[int, Any]]:
             line += text.count("\n", counted, begin)
             counted = begin
             yield line, form
+
     if outer:
         opener, begin, _ = outer[-1]
+        error_line = line + text.count("\n", counted, begin)
         problem = f"unclosed {opener}: expected {_CLOSERS[opener]} before the end of the input"
-        is_truncated = "\n" not in text[outer[0][1] :]
-        raise EDNError(line + text.count("\n", counted, begin), problem, is_truncated)
+        _, outermost_begin, _ = outer[0]
+        is_on_last_line = "\n" not in text[outermost_begin:]
+        raise EDNError(error_line, problem, is_truncated=is_on_last_line)
 
 
 @lru_cache(maxsize=10_000)  # histories repeat the same keywords and small numbers
@@ -279,7 +285,8 @@ def dumps(value: Any, sort_keys: bool = False) -> str:
             return "##NaN"
         return "##Inf" if value > 0 else "##-Inf"
     if isinstance(value, (set, frozenset)):
-        return f"#{{{' '.join(sorted(dumps(item, sort_keys) for item in value))}}}"
+        members = sorted(dumps(item, sort_keys) for item in value)
+        return "#{" + " ".join(members) + "}"
     if isinstance(value, dict):
         entries = [f"{dumps(k, sort_keys)} {dumps(v, sort_keys)}" for k, v in value.items()]
         return _enclose(value, ", ".join(sorted(entries) if sort_keys else entries))
@@ -303,10 +310,14 @@ def pretty(value: Any, width: int = 70, indent: int = 0) -> str:
     line = dumps(value)
     if indent + len(line) <= width or not isinstance(value, _COLLECTIONS):
         return line
-    indent += len(_enclose(value, "")) - 1
+
+    indent += len(_enclose(value, "")) - 1  # the width of the opening bracket, with any tag
     newline = "\n" + " " * indent
     if not isinstance(value, dict):
         return _enclose(value, newline.join(pretty(item, width, indent) for item in value))
-    pairs = ((dumps(key), item) for key, item in value.items())
-    entries = (f"{key} {pretty(item, width, indent + len(key) + 1)}" for key, item in pairs)
+
+    entries = []
+    for key, item in value.items():
+        prefix = f"{dumps(key)} "
+        entries.append(prefix + pretty(item, width, indent + len(prefix)))
     return _enclose(value, f",{newline}".join(entries))

@@ -103,13 +103,16 @@ class Journal(dict[int, Envelope]):
         if event == "send":
             self._add(message, time)
         envelope = self.get(message["id"])
-        self.traffic[event, envelope.src if envelope else message["src"], message["dest"]] += 1
-        if envelope and event != "send":
-            if event == "recv":
-                envelope.received_at.append(time)
-            elif event == "down":  # the network delivered it, but no process was there to read it
-                envelope.received_at.pop()
-            envelope.lost = "" if envelope.received_at else event
+        sender = envelope.src if envelope else message["src"]
+        self.traffic[event, sender, message["dest"]] += 1
+        if not envelope or event == "send":
+            return
+
+        if event == "recv":
+            envelope.received_at.append(time)
+        elif event == "down":  # the network delivered it, but no process was there to read it
+            envelope.received_at.pop()
+        envelope.lost = "" if envelope.received_at else event
 
     def _add(self, message: Message, time: int) -> None:
         id, body = message["id"], message["body"]
@@ -118,6 +121,7 @@ class Journal(dict[int, Envelope]):
         if not is_whole:
             text = shorten(text, MAX_BODY_CHARS)
         self._free_chars -= len(text)
+
         self[id] = Envelope(
             id,
             message.get("sender") or message["src"],
@@ -131,5 +135,7 @@ class Journal(dict[int, Envelope]):
             claimed_src=message["src"] if "sender" in message else "",
         )
         self.count = id + 1
+
         if id >= MAX_MESSAGES_KEPT:  # evict the oldest message of the second half
-            self._free_chars += len(self.pop(id - MAX_MESSAGES_KEPT // 2).body)
+            evicted = self.pop(id - MAX_MESSAGES_KEPT // 2)
+            self._free_chars += len(evicted.body)

@@ -114,7 +114,9 @@ class Options(Settings):
         return self.node_ids[process % self.concurrency % self.node_count]
 
 
-DEFAULTS = {each.name: each.default for each in fields(Options) if each.default is not MISSING}
+DEFAULTS = {
+    option.name: option.default for option in fields(Options) if option.default is not MISSING
+}
 
 
 def launcher() -> str:
@@ -141,13 +143,26 @@ def to_argv(options: Options) -> list[str]:
     values["trial"] = options.trial and not options.schedule  # --operations implies it
     redundant = "node_count" if len(options.nodes) == options.node_count else "nodes"
     omitted = {redundant, "args", "recovery", "command", "notes"}
+
     argv = []
     for name, value in values.items():
-        if name in omitted or (value == DEFAULTS.get(name) and name != "workload"):
+        if name in omitted:
             continue
-        argv.append(FLAG_NAMES.get(name, f"--{name.replace('_', '-')}"))
-        if isinstance(value, list | tuple):
-            value = (" , " if name == "consistency_models" else ",").join(value)
-        if value is not True:
-            argv.append(f"{value:g}" if isinstance(value, float) else str(value))
-    return [*argv, "--", *options.args] if options.args else argv
+        if name == "workload" or value != DEFAULTS.get(name):
+            argv += _flag_arguments(name, value)
+    if options.args:
+        argv += ["--", *options.args]
+    return argv
+
+
+def _flag_arguments(name: str, value: Any) -> list[str]:
+    """Returns the arguments that set one field of `Options`, such as ["--time-limit", "5"]."""
+    flag = FLAG_NAMES.get(name, "--" + name.replace("_", "-"))
+    if value is True:
+        return [flag]
+    if isinstance(value, list | tuple):
+        separator = " , " if name == "consistency_models" else ","
+        return [flag, separator.join(value)]
+    if isinstance(value, float):
+        return [flag, f"{value:g}"]
+    return [flag, str(value)]

@@ -114,5 +114,8 @@ def expect(reply: Body, type: str, keys: set[str]) -> None:
 
 def spelling(field: str, keys: Iterable[str]) -> str | None:
     """Returns a misspelling of `field` among `keys`, such as InReplyTo for in_reply_to."""
-    matches = (key for key in keys if key.lower().replace("_", "") == field.replace("_", ""))
-    return next((key for key in matches if key != field), None)
+    letters = field.replace("_", "")
+    for key in keys:
+        if key != field and key.lower().replace("_", "") == letters:
+            return key
+    return None

@@ -171,12 +171,14 @@ class Record:
 
         Empty if the workload does not measure this, or if lost elements make it misleading.
         """
-        return {
-            name: latency
-            for name, quantile in {"median": 0.5, "maximum": 1}.items()
-            if (latency := self._number("workload", "stable-latencies", quantile)) is not None
-            and "lost" not in self.anomalies
-        }
+        latencies = {}
+        for name, quantile in ("median", 0.5), ("maximum", 1):
+            latency = self._number("workload", "stable-latencies", quantile)
+            if latency is not None:
+                latencies[name] = latency
+        if latencies and "lost" in self.anomalies:
+            return {}
+        return latencies
 
     def _number(self, *path: str | float) -> float | None:
         value = get_in(self.results, *path)
@@ -251,9 +253,11 @@ class Record:
                 has_valid_id = self.is_node(message.dest) or type(message.in_reply_to) is int
                 if call and has_valid_id and not call.reply:
                     call.reply = message
+
             if message.expects_reply:
                 id = message.src, str(message.msg_id)
-                latest[id] = latest[id, message.dest] = call = Call(message)
+                call = Call(message)
+                latest[id] = latest[id, message.dest] = call
                 if not is_reply:
                     calls[message.id] = call
         return calls
@@ -274,7 +278,8 @@ class Record:
         """Returns the messages that `name` sent between `start` and `end` (ns, inclusive)."""
         messages = self._sent.get(name, [])
         first = bisect_left(messages, start, key=lambda message: message.sent_at)
-        return messages[first : bisect_right(messages, end, key=lambda message: message.sent_at)]
+        stop = bisect_right(messages, end, key=lambda message: message.sent_at)
+        return messages[first:stop]
 
     @CachedQuery
     def events(self) -> dict[int, Op]:
@@ -284,8 +289,11 @@ class Record:
     @CachedQuery
     def operations(self) -> dict[int, Operation]:
         """Maps an event's index to its operation. Only completed operations are included."""
-        completed = completed_operations(self.history)
-        return {op.index: each for each in completed for op in (each.invocation, each.completion)}
+        by_index = {}
+        for operation in completed_operations(self.history):
+            by_index[operation.invocation.index] = operation
+            by_index[operation.completion.index] = operation
+        return by_index
 
     def last_call_of(self, end: Op) -> Call | None:
         """Returns the last request sent for the operation whose completion is `end`."""
@@ -298,10 +306,13 @@ class Record:
         A request is left out if the journal evicted messages while the request was pending, because
         its reply could be among them.
         """
-        start, end = self.gap
-        return [
-            (timeout, call)
-            for timeout in self.metadata.unanswered
-            if (call := self.calls.get(timeout.id))
-            and (timeout.time < start or call.request.sent_at >= end)
-        ]
+        gap_start, gap_end = self.gap
+        unanswered = []
+        for timeout in self.metadata.unanswered:
+            call = self.calls.get(timeout.id)
+            if not call:
+                continue
+            is_outside_gap = timeout.time < gap_start or call.request.sent_at >= gap_end
+            if is_outside_gap:
+                unanswered.append((timeout, call))
+        return unanswered

@@ -52,8 +52,10 @@ class Verdict:
         """Builds a verdict whose results hold `entries` and one example of each kind of finding."""
         results = keyed({"valid?": UNKNOWN if valid is None else valid, **entries})
         verdict = cls(valid, results, merge_findings(findings), files or {})
-        examples = {"why": verdict.reasons, "warnings": verdict.warnings}
-        results |= keyed({name: group for name, group in examples.items() if group})
+        if verdict.reasons:
+            verdict.results[Keyword("why")] = verdict.reasons
+        if verdict.warnings:
+            verdict.results[Keyword("warnings")] = verdict.warnings
         return verdict
 
     @property
@@ -125,15 +127,16 @@ def invalid_parts(results: Results, path: str = "") -> Iterator[Finding]:
     verdict = get_in(results, "valid?")
     if verdict is True:
         return
-    inner = [
-        finding
-        for key, item in results.items()
-        if isinstance(item, dict)
-        for finding in invalid_parts(item, f"{path} {str(key).removeprefix(':')}")
-    ]
-    if inner or verdict is None:
+
+    inner: list[Finding] = []
+    for key, item in results.items():
+        if isinstance(item, dict):
+            name = str(key).removeprefix(":")
+            inner += invalid_parts(item, f"{path} {name}")
+
+    if inner:
         yield from inner
-    else:
+    elif verdict is not None:
         entries = ", ".join(f"{key} {show(item)}" for key, item in results.items() if key != VALID)
         yield reason("failed-result", part=path.strip(), entries=shorten(entries))
 
@@ -152,5 +155,7 @@ def type_change(value: Any, written: Container[Any], *key: Any) -> dict[str, Any
     if not (match and isinstance(value, str | Symbol)):
         return {}
     number = int(match[1])
-    details = {"integer": number, "read_as": "string" if isinstance(value, str) else "float"}
-    return details if ((*key, number) if key else number) in written else {}
+    write = (*key, number) if key else number
+    if write not in written:
+        return {}
+    return {"integer": number, "read_as": "string" if isinstance(value, str) else "float"}
