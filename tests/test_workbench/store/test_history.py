@@ -207,3 +207,8 @@ def test_malformed_files_are_reported_with_a_location(
 ) -> None:
     with pytest.raises(HistoryError, match=problem):
         read_history(written(tmp_path, content))
+
+
+def test_the_error_column_may_be_any_text(tmp_path: Path) -> None:
+    (op,) = read_history(written(tmp_path, "0 :info :write 1 lost (again\n"))
+    assert op.value == 1 and op.error.endswith("lost (again")

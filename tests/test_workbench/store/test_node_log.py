@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
+
 from support.simulated import ECHO, simulate
 from workbench.store import node_log
 
@@ -31,3 +33,13 @@ def test_read_parses_timestamps(tmp_path: Path) -> None:
         (0.125, "9.999  a number"),
         (0.041, "said"),
     ]
+
+
+@pytest.mark.parametrize("earlier", ["0.900  old\n", "1.100  old\n1.200  --- n0: start 2\n"])
+def test_the_final_output_is_the_last_second_since_the_last_mark(
+    tmp_path: Path, earlier: str
+) -> None:
+    log = node_log.NodeLog(tmp_path, "n0")
+    log.close()
+    (tmp_path / "n0.log").write_text(f"{earlier}1.500  a\n2.000  b\n")
+    assert log.final_output() == ["a", "b"]

@@ -137,14 +137,8 @@ def histories(path: Path) -> list[Recording]:
             if (path / name).is_file():
                 return histories(path / name)
         raise HistoryError(f"{path} has no history.edn; expected a run's folder, like store/latest")
-    try:
-        content = path.read_bytes()
-        if content.startswith(GZIP_MAGIC):
-            content = gzip.decompress(content)
-    except (OSError, EOFError, zlib.error) as error:
-        problem = getattr(error, "strerror", None) or error
-        raise HistoryError(f"cannot read {path}: {problem}") from error
-    text = content.decode("utf-8-sig", "replace")
+
+    text = _read_text(path)
     lines = [
         (number, line)
         for number, line in enumerate(text.split("\n"), 1)
@@ -153,6 +147,18 @@ def histories(path: Path) -> list[Recording]:
     if len(lines) > 1 and VECTOR_LINE.fullmatch(lines[0][1]):
         return [Recording(path, line, number) for number, line in lines]
     return [Recording(path, text)]
+
+
+def _read_text(path: Path) -> str:
+    """Reads a file that may be gzipped. Raises HistoryError."""
+    try:
+        content = path.read_bytes()
+        if content.startswith(GZIP_MAGIC):
+            content = gzip.decompress(content)
+    except (OSError, EOFError, zlib.error) as error:
+        problem = getattr(error, "strerror", None) or error
+        raise HistoryError(f"cannot read {path}: {problem}") from error
+    return content.decode("utf-8-sig", "replace")
 
 
 def read_history(path: Path) -> list[Op]:
@@ -171,32 +177,49 @@ def _from_edn(text: str, allow_truncated: bool) -> list[Op]:
     ops: list[Op] = []
     invocations: dict[Any, Op] = {}  # each process's latest invocation
     try:
-        for line, form in edn.read_forms(text):
-            for entry in form if isinstance(form, list) else [form]:
-                try:
-                    op = _event(entry, len(ops), invocations)
-                    if ops and op.index <= ops[-1].index:
-                        raise ValueError(f":index must be greater than {ops[-1].index}")
-                except ValueError as error:
-                    problem = (
-                        f"event {len(ops) + 1} is malformed: {error}. "
-                        f"Got {shorten(edn.dumps(entry))}, expected a map like {EXAMPLE_EVENT}"
-                    )
-                    raise EDNError(line, problem) from error
-                ops.append(op)
+        for line, form in _event_forms(text):
+            try:
+                op = _event(form, len(ops), invocations)
+                if ops and op.index <= ops[-1].index:
+                    raise ValueError(f":index must be greater than {ops[-1].index}")
+            except ValueError as error:
+                problem = (
+                    f"event {len(ops) + 1} is malformed: {error}. "
+                    f"Got {shorten(edn.dumps(form))}, expected a map like {EXAMPLE_EVENT}"
+                )
+                raise EDNError(line, problem) from error
+
+            ops.append(op)
+            if op.type == "invoke":
+                invocations[op.process] = op
     except EDNError as error:
         if not (ops and allow_truncated and error.is_truncated):
             raise
     return _move_keys_into_values(_normalise(ops))
 
 
+def _event_forms(text: str) -> Iterator[tuple[int, Any]]:
+    """Yields (line, form) for each event. The events in a sequence all get its first line."""
+    for line, form in edn.read_forms(text):
+        if isinstance(form, list):
+            for element in form:
+                yield line, element
+        else:
+            yield line, form
+
+
 def _normalise(ops: list[Op]) -> list[Op]:
     """Assigns process numbers to named clients, and converts fractional seconds to ns."""
-    unused_numbers = count(1 + max((int(op.process) for op in client_events(ops)), default=-1))
-    numbers = defaultdict[int | str, int](lambda: next(unused_numbers))
-    unit = SECOND if any(isinstance(op.time, float) for op in ops) else 1
-    if unit == 1 and not any(isinstance(op.process, str) for op in ops):
+    is_in_seconds = any(isinstance(op.time, float) for op in ops)
+    has_names = any(isinstance(op.process, str) for op in ops)
+    if not (is_in_seconds or has_names):
         return ops
+
+    unit = SECOND if is_in_seconds else 1
+    highest_number = max((int(op.process) for op in client_events(ops)), default=-1)
+    unused_numbers = count(highest_number + 1)
+    numbers = defaultdict[int | str, int](lambda: next(unused_numbers))
+
     normalised = []
     for op in ops:
         is_named_client = isinstance(op.process, str) and op.process != "nemesis"
@@ -212,16 +235,24 @@ def _move_keys_into_values(ops: list[Op]) -> list[Op]:
     """
     events = [op for op in client_events(ops) if op.f in KEYED_OPERATIONS]
     keys = {op.index: key for op in events if (key := op.extra("key")) is not None}
-    if not keys or all(has_key(op) for op in events if op.type == "invoke"):
+    if not keys:
         return ops
-    for each in completed_operations(events):
-        for event, other in (each.completion, each.invocation), (each.invocation, each.completion):
-            if other.index in keys:
-                keys.setdefault(event.index, keys[other.index])
-    if keyless := next((op for op in events if op.index not in keys), None):
-        raise HistoryError(
-            f"the {keyless.f} at index {keyless.index} has no :key, but other operations do"
-        )
+    if all(has_key(op) for op in events if op.type == "invoke"):  # the values are [k v] already
+        return ops
+
+    for operation in completed_operations(events):
+        invoked, completed = operation.invocation.index, operation.completion.index
+        if invoked in keys:
+            keys.setdefault(completed, keys[invoked])
+        elif completed in keys:
+            keys[invoked] = keys[completed]
+
+    for op in events:
+        if op.index not in keys:
+            raise HistoryError(
+                f"the {op.f} at index {op.index} has no :key, but other operations do"
+            )
+
     return [replace(op, value=[keys[op.index], op.value]) if op.index in keys else op for op in ops]
 
 
@@ -238,37 +269,54 @@ def _event(form: Any, index: int, invocations: dict[Any, Op]) -> Op:
         form = _from_json(form)
     _reject_foreign_fields(form)
 
-    def get(name: str, kind: Any, default: Any = None) -> Any:
-        entry = form.get(Keyword(name), default)
-        if not isinstance(entry, kind) or isinstance(entry, bool):
-            raise ValueError(f":{name} must be {TYPE_NAMES[kind]}, not {show(entry)}")
-        return entry
-
-    type = get("type", Keyword).name
+    type = _entry(form, "type", Keyword).name
     if type not in EVENT_TYPES:
         raise ValueError(f":type must be invoke, ok, fail or info, not {shorten(type)}")
+    is_completion = type != "invoke"
+
     # Elle's example histories contain only transactions, and omit :f and :process.
     value = form.get(Keyword("value"))
-    default_f = Keyword("txn") if _is_transaction(value) else None
-    process = form.get(Keyword("process"), index if default_f and type != "invoke" else None)
-    process = process.name if isinstance(process, Keyword) else get("process", int, process)
-    invocation = invocations.get(process) if type != "invoke" else None
-    f = get("f", Keyword, Keyword(invocation.f) if invocation else default_f).name
-    if invocation and Keyword("value") not in form and (type, f) != ("ok", "txn"):
-        value = invocation.value
-    op = Op(
+    is_transaction = _is_transaction(value)
+    default_f = Keyword("txn") if is_transaction else None
+    default_process = index if is_transaction and is_completion else None
+    process = _process(form, default_process)
+
+    if is_completion and process in invocations:
+        invocation = invocations[process]
+        f = _entry(form, "f", Keyword, default=Keyword(invocation.f)).name
+        is_ok_transaction = (type, f) == ("ok", "txn")
+        if not is_ok_transaction:
+            value = form.get(Keyword("value"), invocation.value)
+    else:
+        f = _entry(form, "f", Keyword, default=default_f).name
+
+    extras = {key: item for key, item in form.items() if key not in OP_FIELDS}
+    return Op(
         process=process,
         type=type,
         f=f,
         value=value,
-        time=get("time", (int, float), 0),
-        index=get("index", int, index),
+        time=_entry(form, "time", (int, float), default=0),
+        index=_entry(form, "index", int, default=index),
         error=form.get(Keyword("error")),
-        extras={key: item for key, item in form.items() if key not in OP_FIELDS} or None,
+        extras=extras or None,
     )
-    if type == "invoke":
-        invocations[process] = op
-    return op
+
+
+def _entry(form: dict[Any, Any], name: str, kind: Any, default: Any = None) -> Any:
+    """Returns an entry of an event. Raises ValueError unless it has the type `kind`."""
+    entry = form.get(Keyword(name), default)
+    if not isinstance(entry, kind) or isinstance(entry, bool):
+        raise ValueError(f":{name} must be {TYPE_NAMES[kind]}, not {show(entry)}")
+    return entry
+
+
+def _process(form: dict[Any, Any], default: int | None) -> int | str:
+    """Returns an event's process: a number, or a name such as "nemesis". Raises ValueError."""
+    process = form.get(Keyword("process"))
+    if isinstance(process, Keyword):
+        return process.name
+    return int(_entry(form, "process", int, default))
 
 
 def _is_transaction(value: Any) -> bool:
@@ -298,17 +346,19 @@ def _from_json(form: dict[str, Any]) -> dict[Keyword, Any]:
     def micro_op(item: Any) -> Any:
         if not (isinstance(item, list) and item):
             return item
-        f, *rest = keyword(item[0]), *item[1:]
-        if f == Keyword("send"):
-            rest[:1] = map(str, rest[:1])
-        return [f, *rest]
+        f = keyword(item[0])
+        arguments = item[1:]
+        if f == Keyword("send") and arguments:
+            arguments[0] = str(arguments[0])  # the kafka key
+        return [f, *arguments]
 
-    entries = {name.removeprefix(":"): item for name, item in form.items()}
-    event = {
-        name: keyword(item) if name in ("type", "f", "process") else item
-        for name, item in entries.items()
-    }
-    f, value = str(event.get("f", ":txn")), event.get("value")
+    event = {name.removeprefix(":"): item for name, item in form.items()}
+    for name in ("type", "f", "process"):
+        if name in event:
+            event[name] = keyword(event[name])
+
+    f = str(event.get("f", ":txn"))
+    value = event.get("value")
     if isinstance(value, list) and f in (":txn", ":send", ":poll"):
         event["value"] = [*map(micro_op, value)]
     elif isinstance(value, list) and f in (":assign", ":subscribe"):
@@ -323,22 +373,29 @@ def _from_log(text: str) -> Iterator[Op]:
     events = ((number, match) for number, match in matches if match)
     for index, (number, match) in enumerate(events):
         process, type, f, rest = match.groups()
-        forms: list[Any] = []
         try:
-            for _, form in edn.read_forms(rest):
-                forms.append(form)
+            value, error = _value_and_error(rest)
         except EDNError as problem:
-            if forms:
-                forms[1:] = [rest]  # the error column can be arbitrary text
-            elif process == ":nemesis" or number == len(lines):
+            if process == ":nemesis" or number == len(lines):
                 # Skip the line: the nemesis logs free text, and the last line may be truncated.
                 continue
-            else:
-                raise EDNError(number, f"{problem.problem}: {shorten(match[0])}") from problem
-        value, error, *_ = *forms, None, None
+            raise EDNError(number, f"{problem.problem}: {shorten(match[0])}") from problem
+
         if process == ":nemesis":
             yield Op("nemesis", type, f, value, 0, index, error)
         elif error is None and isinstance(value, Keyword):  # `:fail :cas :timed-out`
             yield Op(int(process), type, f, None, 0, index, value)
         else:
             yield Op(int(process), type, f, value, 0, index, error)
+
+
+def _value_and_error(columns: str) -> tuple[Any, Any]:
+    """Parses the `value [error]` of a log line. Raises EDNError if the value is malformed."""
+    forms = (form for _, form in edn.read_forms(columns))
+    value = next(forms, None)
+    try:
+        remaining = list(forms)
+    except EDNError:  # the error column can be arbitrary text, so keep the text of both columns
+        return value, columns
+    error = remaining[0] if remaining else None
+    return value, error

@@ -50,14 +50,18 @@ class NodeLog:
         """Appends lines, which must not include their newline. Raises Aborted on a write error."""
         if self.room < 0:
             return
-        time = f"{now():{self._decimals + 4}.{self._decimals}f}  ".encode()
+
+        width = self._decimals + 4  # with three digits and the decimal point
+        time = f"{now():{width}.{self._decimals}f}  ".encode()
         data = memoryview(b"".join(time + line + b"\n" for line in lines))
         self.room -= WRITE_COST + len(data)
         if self.room < 0:
             data = memoryview(time + f"{MARK_PREFIX}{self._node_id}: the log is full\n".encode())
+
         try:
             while data and not self._file.closed:  # an unbuffered write may be partial
-                data = data[self._file.write(data) :]
+                written = self._file.write(data)
+                data = data[written:]
         except OSError as error:
             self._file.close()
             raise Aborted("write-failed", file=str(self._path), error=error.strerror) from error
@@ -67,13 +71,15 @@ class NodeLog:
 
         Lines from before the node's most recent start, kill, pause or resume are left out.
         """
-        last = deque[tuple[float, str]]()
+        recent = deque[tuple[float, str]]()  # (time, text), oldest first
         for time, text in read(self._path):
-            while last and (last[0][0] < time - 1 or text.startswith(MARK_PREFIX)):
-                last.popleft()
-            if not text.startswith(MARK_PREFIX):
-                last.append((time, text))
-        return [text for _, text in last]
+            if text.startswith(MARK_PREFIX):
+                recent.clear()
+                continue
+            while recent and recent[0][0] < time - 1:
+                recent.popleft()
+            recent.append((time, text))
+        return [text for _, text in recent]
 
     def close(self) -> None:
         self._file.close()

@@ -162,7 +162,8 @@ def _journal_line(message: Envelope) -> str:
     fits = message.is_whole and len(message.body) < MAX_BODY_CHARS
     # A complete body is already JSON and is spliced in. A truncated one becomes a string.
     body = message.body if fits else json.dumps(shorten(message.body, MAX_BODY_CHARS))
-    return f'{header[:-1]}, "body": {body}}}\n'
+    open_header = header.removesuffix("}")
+    return f'{open_header}, "body": {body}}}\n'
 
 
 # Reading
@@ -212,7 +213,8 @@ def _read_metadata(folder: Path) -> tuple[Options, Metadata]:
         for timeout in data["unanswered"]:
             timeout["pipes"] = {node: Pipes(**pipes) for node, pipes in timeout["pipes"].items()}
         data["unanswered"] = [RequestTimeout(**timeout) for timeout in data["unanswered"]]
-        return Options(**options | {"bin": Path(options["bin"])}), Metadata(**data)
+        options["bin"] = Path(options["bin"])
+        return Options(**options), Metadata(**data)
     except (AttributeError, KeyError, TypeError) as error:
         raise ValueError(f"written by another version of the workbench ({error})") from error
 
@@ -229,10 +231,13 @@ def _read_journal(folder: Path) -> Journal:
 def _parse_journal_line(line: str) -> Envelope:
     # Envelope keeps the body as text, so only the header needs to be parsed.
     header, _, body = line.partition(', "body": ')
-    body = body.rstrip()[:-1]
-    is_whole = body.startswith("{")
     fields = {ENVELOPE_FIELDS[key]: value for key, value in json.loads(header + "}").items()}
-    return Envelope(**fields, body=body if is_whole else json.loads(body), is_whole=is_whole)
+
+    body = body.rstrip()[:-1]  # without the brace that closes the line
+    is_whole = body.startswith("{")
+    if not is_whole:  # a truncated body is stored as a string
+        body = json.loads(body)
+    return Envelope(**fields, body=body, is_whole=is_whole)
 
 
 # Reading the command line of a recorded run (from the workbench or the real Maelstrom)
@@ -252,13 +257,15 @@ def recorded_option(folder: Path, *names: str) -> str:
         argv = shlex.split(recorded_command(folder))
     except ValueError:  # Jepsen's log may have unbalanced quotes
         return ""
-    return parser.parse_known_args(argv)[0].value or ""
+    args, _ = parser.parse_known_args(argv)
+    return args.value or ""
 
 
 def recorded_workload(folder: Path, workloads: Container[str]) -> str:
     """Returns the workload from the run's command, else from its parent folder's name, or ""."""
     parent = folder.resolve().parent.name
-    return recorded_option(folder, "--workload", "-w") or (parent if parent in workloads else "")
+    from_folder = parent if parent in workloads else ""
+    return recorded_option(folder, "--workload", "-w") or from_folder
 
 
 def _first_lines(path: Path, count: int) -> str:
