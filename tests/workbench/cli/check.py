@@ -94,8 +94,10 @@ class CheckResult:
             headline = "1 operation" if size == 1 else f"{size:,} operations"
         else:
             headline = "\n".join(self._render(self.verdict.reasons))
-        text = "\n".join(["; ".join([headline, *self.notes]), *self._render(self.verdict.warnings)])
+        summary = "; ".join([headline, *self.notes])
+        text = "\n".join([summary, *self._render(self.verdict.warnings)])
         indented = "\n    ".join(line.strip() for line in text.splitlines())
+
         location = f"{path}:{self.line}" if self.line else str(path)
         return "\t".join([location, VERDICT_WORDS[self.verdict.valid], indented])
 
@@ -126,6 +128,7 @@ def main(argv: list[str]) -> int:
         for name, value in vars(args).items()
         if hasattr(Settings, name) and value not in (None, ())
     }
+
     console = Console()
     verdicts = []
     for path in args.paths:
@@ -151,19 +154,24 @@ def check_path(path: Path, workload: str = "", **overrides: Any) -> Iterator[Che
     except HistoryError as error:
         yield CheckResult(None, _uncheckable(str(error)))
         return
-    folder = path if path.is_dir() else path.parent
+
+    is_folder = path.is_dir()
+    folder = path if is_folder else path.parent
     recorded = run_files.recorded_workload(folder, WORKLOADS)
-    workload = (recorded or workload) if path.is_dir() else (workload or recorded)
+    if recorded and (is_folder or not workload):
+        workload = recorded
+
     results = _read_results(folder)
     interruption = get_in(results, "cut-short")
     stopped_early = bool(interruption) and not get_in(interruption, "history-complete?")
+
     for recording in recordings:
         try:
             settings = replace(_recorded_settings(recording), **overrides)
             result = _check(recording, workload, settings, stopped_early)
         except HistoryError as error:
             result = CheckResult(recording.line, _uncheckable(str(error)))
-        if path.is_dir() and result.verdict.valid is not False:
+        if is_folder and result.verdict.valid is not False:
             result = _with_run_results(result, results)
         yield result
 

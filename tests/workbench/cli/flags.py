@@ -60,7 +60,8 @@ class Parser(argparse.ArgumentParser):
 def number(kind: type[Number], text: str, least: float = 0, most: float = 10**10) -> Number:
     """Parses an int or a float between `least` and `most`, inclusive."""
     try:
-        if least <= (value := kind(text)) <= most:
+        value = kind(text)
+        if least <= value <= most:
             return value
     except ValueError:
         pass
@@ -83,7 +84,9 @@ def comma_list(text: str) -> tuple[str, ...]:
 
 def _choice_list(choices: Collection[str], text: str, allow_empty: bool = False) -> tuple[str, ...]:
     selected = comma_list(text)
-    if not (selected or allow_empty) or any(name not in choices for name in selected):
+    is_missing = not selected and not allow_empty
+    has_unknown_name = any(name not in choices for name in selected)
+    if is_missing or has_unknown_name:
         raise argparse.ArgumentTypeError(
             f"must be a comma-separated list of {', '.join(choices)}, not {text!r}"
         )
@@ -454,11 +457,13 @@ def _parser() -> Parser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
+
     for title, flags in FLAGS.items():
         group = parser.add_argument_group(title)
         for flag in flags:
             action = group.add_argument(*flag.names, help=flag.help, **flag.kwargs)
             action.default = DEFAULTS.get(action.dest)
+
     parser.set_defaults(nodes=())  # `parse` applies the default after merging the two flags below
     add_hidden = partial(parser.add_argument, help=argparse.SUPPRESS)
     add_hidden("--nodes-file", type=_nodes_file, default=())
@@ -480,12 +485,15 @@ def parse(argv: Sequence[str]) -> Options:
     _reject_unknown_flags(positionals)
     _check_combinations(args)
 
-    nodes = tuple(dict.fromkeys([*args.nodes_file, *args.nodes, *args.node])) or DEFAULT_NODES
+    named_nodes = [*args.nodes_file, *args.nodes, *args.node]
+    nodes = tuple(dict.fromkeys(named_nodes)) or DEFAULT_NODES  # without duplicates
     node_count = args.node_count or len(nodes)
+
     command = (launcher(), "test", *argv)
     if args.seed is None:
         args.seed = secrets.randbits(32)
         command = add_flags(command, "--seed", str(args.seed))
+
     values = vars(args) | {
         "bin": executable(args.bin, _parser()),
         "args": (*positionals, *node_args),  # as in maelstrom.core/add-args
@@ -495,7 +503,8 @@ def parse(argv: Sequence[str]) -> Options:
         "command": command,
         "notes": _notes(args, node_count, test_args, node_args),
     }
-    return Options(**{f.name: values[f.name] for f in fields(Options) if f.name in values})
+    option_names = {field.name for field in fields(Options)}
+    return Options(**{name: value for name, value in values.items() if name in option_names})
 
 
 def usage_error(message: str) -> NoReturn:
@@ -515,8 +524,10 @@ def first_extension(argv: list[str]) -> str:
         flag, _, value = arg.partition("=")
         if flag in EXTENSION_FLAGS:
             return arg
-        if flag == "--nemesis" and set(comma_list(value or following)) - {"partition"}:
-            return f"--nemesis {value or following}"
+        if flag == "--nemesis":
+            faults = value or following
+            if any(fault != "partition" for fault in comma_list(faults)):
+                return f"--nemesis {faults}"
     return ""
 
 
@@ -578,8 +589,13 @@ def _concurrency(text: str | None, workload: str, node_count: int) -> int:
     """Returns the number of clients for a --concurrency value such as "10" or "4n"."""
     per_node = WORKLOADS[workload].threads_per_node
     text = text or f"{per_node}n"
-    match = re.fullmatch(r"([0-9]{1,9})(n?)", text)
-    clients = int(match[1]) * (node_count if match[2] else 1) if match else 0
+    if re.fullmatch(r"[0-9]{1,9}", text):
+        clients = int(text)
+    elif re.fullmatch(r"[0-9]{1,9}n", text):
+        clients = int(text.removesuffix("n")) * node_count
+    else:
+        clients = 0  # rejected below
+
     if not 1 <= clients <= MAX_CLIENTS:
         usage_error(
             "argument --concurrency: must be a total such as 10, or a number per node such as 4n, "
@@ -609,9 +625,11 @@ def _notes(
         notes.append(f"using --concurrency {per_node}n, the default for {args.workload}")
     if "corrupt" in args.nemesis and node_count < 3:
         notes.append("--nemesis corrupt has no effect: it needs at least 3 nodes")
+
     # Point out test options that appear after --. Short flags and our extensions, such as --seed,
     # are exempt, because the node may well have options with those names.
     long_flags = [arg.partition("=")[0] for arg in node_args if arg.startswith("--")]
-    if misplaced := [name for name in long_flags if name in FLAG_BY_NAME.keys() - EXTENSION_FLAGS]:
+    maelstrom_flags = FLAG_BY_NAME.keys() - EXTENSION_FLAGS
+    if misplaced := [name for name in long_flags if name in maelstrom_flags]:
         notes.append(f"passing {', '.join(misplaced)} to the nodes; test options go before --")
     return tuple(notes)

@@ -47,19 +47,22 @@ def verdict(run: Path) -> str:
 
 def index_page(folder: Path) -> str:
     """Returns the HTML of the index page."""
-    rows = []
-    for run in runs(folder)[:MAX_RUNS_LISTED]:
-        word, url = verdict(run), quote(f"/{run.relative_to(folder)}/", errors="surrogatepass")
-        name = escape(f"{run.parent.name} {run_files.start_time(run.name)}")
-        command = escape(run_files.recorded_command(run))
-        rows.append(
-            f'<tr class="{word}"><td><b>{word}</b><td><a href="{url}{page.FILE_NAME}">{name}</a>'
-            f'<td><a href="{url}">files</a><td><code>{command}</code>'
-        )
+    rows = [_index_row(run, folder) for run in runs(folder)[:MAX_RUNS_LISTED]]
     if not rows:
         return page.document("Runs", "<h1>Runs</h1><p>No runs yet. See ./maelstrom test --help")
     table = f'<div class="scroll"><table class="runs">{"".join(rows)}</table></div>'
     return page.document("Runs", f"<h1>Runs</h1>{table}")
+
+
+def _index_row(run: Path, store: Path) -> str:
+    word = verdict(run)
+    url = quote(f"/{run.relative_to(store)}/", errors="surrogatepass")
+    name = escape(f"{run.parent.name} {run_files.start_time(run.name)}")
+    command = escape(run_files.recorded_command(run))
+    return (
+        f'<tr class="{word}"><td><b>{word}</b><td><a href="{url}{page.FILE_NAME}">{name}</a>'
+        f'<td><a href="{url}">files</a><td><code>{command}</code>'
+    )
 
 
 class Handler(SimpleHTTPRequestHandler):
@@ -79,11 +82,13 @@ class Handler(SimpleHTTPRequestHandler):
             path = Path(self.translate_path(self.path)).resolve()
         except (OSError, RuntimeError, ValueError):  # a symlink loop or a NUL byte
             path = Path("/")
+
         is_local = self.server.server_address[0] == LOOPBACK_ADDRESS
         if is_local and not LOCAL_HOST_HEADER.fullmatch(self.headers.get("Host", "")):
             return self.send_error(HTTPStatus.FORBIDDEN, "Host must be localhost")
         if not path.is_relative_to(self.directory):
             return self.send_error(HTTPStatus.NOT_FOUND)
+
         if path == Path(self.directory):
             return self._send(index_page(path))
         if path.name == page.FILE_NAME and not path.exists():
@@ -137,6 +142,7 @@ def main(argv: list[str]) -> int:
         help="address to listen on; 0.0.0.0 exposes all runs to the network (default: %(default)s)",
     )
     args = parser.parse_args(argv)
+
     folder = Path("store")
     if not folder.is_dir():
         raise FileNotFoundError(errno.ENOENT, "no runs found; run ./maelstrom test first", "store")

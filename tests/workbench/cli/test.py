@@ -61,11 +61,7 @@ def nth_test(options: Options, index: int) -> Options:
 def _run(options: Options, signals: list[str]) -> int:
     console = Console(is_quiet=options.quiet)
     record = Record(options, run_files.create_folder(options.workload))
-    nodes = "1 node" if options.node_count == 1 else f"{options.node_count} nodes"
-    run = f"{options.bin} with {nodes}, --seed {options.seed}"
-    console.info("workbench", f"{run}. This is the workbench, not the real Maelstrom.")
-    for note in options.notes:
-        console.info("workbench", note)
+    _print_introduction(console, options)
     try:
         verdict = run_test(record, Progress(record, console))
     except (AttributeError, TypeError, ValueError):
@@ -79,23 +75,29 @@ def _run(options: Options, signals: list[str]) -> int:
         disk_error = _save(record, verdict.files)
         findings = explain(record)
         _print_conclusion(console, record, findings)
+
         if reason := search(record, console, signals):
             add_search_reason(record, reason)
             findings.insert(0, reason)
             console.print(render(reason, record))
+
         status = _print_verdict(console, record, findings)
         if options.quiet:
             Console().print(_one_line_verdict(record, findings))
+
         if disk_error:
             raise disk_error
-        if options.search and run_files.wants_report():
-            run_files.write_metadata(record)
-        run_files.write_results(record, results_map(record, findings))
-        run_files.write_log(record, "".join(console.log))
-        if _has_report(record):
-            page.write_record(record, findings)
+        _save_conclusion(console, record, findings)
     console.close()
     return status
+
+
+def _print_introduction(console: Console, options: Options) -> None:
+    nodes = "1 node" if options.node_count == 1 else f"{options.node_count} nodes"
+    run = f"{options.bin} with {nodes}, --seed {options.seed}"
+    console.info("workbench", f"{run}. This is the workbench, not the real Maelstrom.")
+    for note in options.notes:
+        console.info("workbench", note)
 
 
 def _print_conclusion(console: Console, record: Record, findings: Sequence[Finding]) -> None:
@@ -108,7 +110,8 @@ def _print_conclusion(console: Console, record: Record, findings: Sequence[Findi
 
 
 def _has_report(record: Record) -> bool:
-    return bool(record.history or not record.valid) and run_files.wants_report()
+    has_something_to_show = bool(record.history) or not record.valid
+    return has_something_to_show and run_files.wants_report()
 
 
 def _print_verdict(console: Console, record: Record, findings: Sequence[Finding]) -> int:
@@ -119,6 +122,7 @@ def _print_verdict(console: Console, record: Record, findings: Sequence[Finding]
         last_line = f"The test was aborted: {headline(abort, record)}"
     elif record.valid is None and (record.metadata.interruption or record.metadata.search_reason):
         last_line = "The test was interrupted."
+
     hint = "; open its report.html in a browser" if _has_report(record) else ""
     console.print(f"The results are in {record.folder.relative_to(Path.cwd())}{hint}.\n\n")
     if record.valid and (text := caveats(record, findings)):
@@ -158,3 +162,13 @@ def _save(record: Record, files: Mapping[str, Any]) -> OSError | None:
     except OSError as error:
         return error
     return None
+
+
+def _save_conclusion(console: Console, record: Record, findings: list[Finding]) -> None:
+    """Updates the run's files with the findings and the console output, and writes any report."""
+    if record.options.search and run_files.wants_report():
+        run_files.write_metadata(record)
+    run_files.write_results(record, results_map(record, findings))
+    run_files.write_log(record, "".join(console.log))
+    if _has_report(record):
+        page.write_record(record, findings)
