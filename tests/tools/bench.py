@@ -67,12 +67,14 @@ class ProcessCluster:
         except OSError as error:
             hint = "--bin takes the path of an executable file."
             raise SystemExit(f"cannot run {command[0]}: {error.strerror}. {hint}") from None
+
         self._unwritten = dict.fromkeys(ids, b"")  # input that the node has not accepted yet
         self._unfinished = dict.fromkeys(ids, b"")  # output since the node's last newline
         for node_id, node in self._nodes.items():
             os.set_blocking(node.stdin.fileno(), False)
             self.send("c0", node_id, {"type": "init", "node_id": node_id, "node_ids": ids})
-        waiting = size
+
+        waiting = size  # the number of nodes that have not replied to init
         while waiting:
             waiting -= len([*self.replies()])
 
@@ -85,9 +87,12 @@ class ProcessCluster:
         writers = {self._nodes[name].stdin: name for name, data in self._unwritten.items() if data}
         readers = {node.stdout: name for name, node in self._nodes.items()}
         readable, writable, _ = select.select(readers, writers, [], CLIENT_TIMEOUT)
+
         for pipe in writable:
             name = writers[pipe]
-            self._unwritten[name] = self._unwritten[name][pipe.write(self._unwritten[name]) :]
+            written = pipe.write(self._unwritten[name])
+            self._unwritten[name] = self._unwritten[name][written:]
+
         for pipe in readable:
             name = readers[pipe]
             data = pipe.read(1 << 16)
@@ -119,42 +124,80 @@ def request(number: int) -> dict[str, Any]:
     return {"type": kind, "key": number // 6 % 10, **fields[kind]}
 
 
-def run_clients(cluster: ProcessCluster, size: int, clients: int, seconds: float) -> Measurement:
+class Clients:
+    """Clients with at most one request in flight each. Client i uses node i mod `node_count`."""
+
+    def __init__(self, cluster: ProcessCluster, node_count: int, client_count: int) -> None:
+        self._cluster, self._node_count = cluster, node_count
+        self._msg_ids = count(1)
+        self._idle = list(range(client_count))
+        # msg_id -> (client, time sent), oldest first
+        self._in_flight: dict[int, tuple[int, float]] = {}
+
+    def send_requests(self) -> None:
+        """Sends a request from each idle client."""
+        for client in self._idle:
+            msg_id = next(self._msg_ids)
+            node_id = f"n{client % self._node_count}"
+            self._in_flight[msg_id] = client, time.perf_counter()
+            self._cluster.send(f"c{client + 1}", node_id, request(msg_id), msg_id)
+        self._idle = []
+
+    def receive_replies(self) -> Iterator[tuple[float, float]]:
+        """Handles pending replies. Yields (time sent, time received) for each served operation."""
+        for reply in self._cluster.replies():
+            received_at = time.perf_counter()
+            msg_id = reply.get("in_reply_to")
+            if msg_id not in self._in_flight:  # for example, because the request has timed out
+                continue
+            client, sent_at = self._in_flight.pop(msg_id)
+            self._idle.append(client)
+            if reply.get("code") in SERVED:
+                yield sent_at, received_at
+
+    def expire_requests(self, now: float) -> None:
+        """Gives up on the requests that are older than CLIENT_TIMEOUT."""
+        while self._in_flight:
+            oldest = next(iter(self._in_flight))
+            client, sent_at = self._in_flight[oldest]
+            if now <= sent_at + CLIENT_TIMEOUT:
+                break
+            del self._in_flight[oldest]
+            self._idle.append(client)
+
+
+def run_clients(cluster: ProcessCluster, clients: Clients, seconds: float) -> Measurement:
     """Runs the clients until the cluster has warmed up, and then measures for `seconds`."""
-    numbers = count(1)
-    in_flight: dict[int, tuple[int, float]] = {}  # msg_id -> (client, time sent)
-    free = list(range(clients))
+    now = time.perf_counter()
+    startup_deadline = now + STARTUP_TIMEOUT
+    begin = math.inf  # start of the measurement; unknown until an operation has been served
+    cpu_at_begin = 0.0
     latencies: list[float] = []  # seconds
-    startup_deadline = time.perf_counter() + STARTUP_TIMEOUT
-    now = cpu = 0.0
-    begin = math.inf  # start of the measurement
+
     while now < begin + seconds:
-        for client in free:
-            msg_id = next(numbers)
-            in_flight[msg_id] = client, time.perf_counter()
-            cluster.send(f"c{client + 1}", f"n{client % size}", request(msg_id), msg_id)
-        free = []
-        for reply in cluster.replies():
-            now = time.perf_counter()
-            client, at = in_flight.pop(reply.get("in_reply_to", 0), (-1, 0.0))
-            if client >= 0:
-                free.append(client)
-                if reply.get("code") in SERVED:
-                    begin = min(begin, now + WARM_UP)
-                    if at >= begin:
-                        latencies.append(now - at)
+        clients.send_requests()
+        for sent_at, received_at in clients.receive_replies():
+            begin = min(begin, received_at + WARM_UP)
+            if sent_at >= begin:
+                latencies.append(received_at - sent_at)
+
         now = time.perf_counter()
-        while in_flight and now > next(iter(in_flight.values()))[1] + CLIENT_TIMEOUT:
-            free.append(in_flight.pop(next(iter(in_flight)))[0])
+        clients.expire_requests(now)
         if now < begin:
-            cpu = cluster.cpu()
+            cpu_at_begin = cluster.cpu()
             if now > startup_deadline:
                 raise SystemExit(f"no operation was served within {STARTUP_TIMEOUT:g} s")
-    cpu, done = cluster.cpu() - cpu, len(latencies)
-    if done < 2:
+
+    cpu_used = cluster.cpu() - cpu_at_begin
+    served = len(latencies)
+    if served < 2:
         raise SystemExit("too few operations completed; increase --seconds")
-    p99 = quantiles(latencies, n=100)[98]
-    return Measurement(done / (now - begin), median(latencies) * 1e3, p99 * 1e3, cpu / done * 1e6)
+    return Measurement(
+        ops_per_second=served / (now - begin),
+        median_ms=median(latencies) * 1e3,
+        p99_ms=quantiles(latencies, n=100)[98] * 1e3,
+        cpu_us_per_op=cpu_used / served * 1e6,
+    )
 
 
 def measure(binary: Path, options: argparse.Namespace) -> Measurement:
@@ -165,14 +208,16 @@ def measure(binary: Path, options: argparse.Namespace) -> Measurement:
         args = ["--data-dir", os.path.abspath(folder)] if options.data_dir else []
         cluster = ProcessCluster([str(binary), *args], options.nodes)
         try:
-            return run_clients(cluster, options.nodes, options.clients, options.seconds)
+            clients = Clients(cluster, options.nodes, options.clients)
+            return run_clients(cluster, clients, options.seconds)
         finally:
             cluster.close()
 
 
 def map_write_us(state: Map, keys: int) -> float:
     """Returns the CPU time, in microseconds, of a write to one of the first `keys` keys."""
-    rng, rounds = Random(1), []
+    rng = Random(1)
+    rounds = []
     gc.collect()
     for _ in range(ROUNDS):
         names = [f"key-{rng.randrange(keys)}" for _ in range(20_000)]
@@ -180,7 +225,8 @@ def map_write_us(state: Map, keys: int) -> float:
         start = time.process_time()
         for op in writes:
             state, _ = state.apply(op)
-        rounds.append((time.process_time() - start) / len(writes) * 1e6)
+        seconds = time.process_time() - start
+        rounds.append(seconds / len(writes) * 1e6)
     return median(rounds)
 
 
@@ -188,7 +234,8 @@ def measure_large_store(keys: int) -> None:
     """Prints the cost of writing to a large Map, and of its snapshots."""
     for size in (10, keys):
         state = Map({f"key-{number}": f"value-{number}" for number in range(size)})
-        hot, uniform = map_write_us(state, 10), map_write_us(state, size)
+        hot = map_write_us(state, 10)
+        uniform = map_write_us(state, size)
         print(f"{size:,} keys: {hot:.1f} us per write to 10 hot keys, {uniform:.1f} us to any key")
     del state
     with tempfile.TemporaryDirectory() as folder:
@@ -202,12 +249,15 @@ def measure_snapshots(keys: int, folder: Path) -> None:
     of the event loop, so a slow turn delays heartbeats as it would in a real cluster.
     """
     raft.configure_gc()
-    cluster, durations = RaftCluster(3, folder), list[float]()
+    cluster = RaftCluster(3, folder)
     cluster.advance(1)
     for server in cluster.servers.values():
         if server.node.node_id != "n2":
             server.state_machine = Map({f"key-{n}": f"value-{n}" for n in range(keys)})
     gc.collect()
+
+    leader = cluster.rafts["n0"]
+    durations: list[float] = []  # of the turns in the current activity, in seconds
 
     def timed(node: InProcessNode, *args: Any) -> None:
         start = time.perf_counter()
@@ -223,25 +273,30 @@ def measure_snapshots(keys: int, folder: Path) -> None:
         for node in cluster.nodes.values():
             vars(node)["_turn"] = partial(timed, node)
             vars(node)["in_background"] = lambda action: Thread(target=action).start()
+
         while not condition():
             cluster.request("n0", write(1))
             cluster.advance(0.01, delivering=False)
             for _ in range(len(cluster.mail)):
                 cluster.step()
             cluster.inbox.clear()
-        longest = f"longest turn {max(durations) * 1e3:.0f} ms"
+
+        seconds = cluster.time - start
+        longest_ms = max(durations) * 1e3
+        elections = leader.term - term
         print(
-            f"{activity}: {cluster.time - start:.1f} s, {longest}, {leader.term - term} elections"
+            f"{activity}: {seconds:.1f} s, longest turn {longest_ms:.0f} ms, {elections} elections"
         )
 
-    leader = cluster.rafts["n0"]
     cluster.cut("n2")
     raft.SNAPSHOT_THRESHOLD = -(10**12)  # always due; the log is discarded after two snapshots
     run_until("taking snapshots", lambda: leader.log.base > 1)
+
     raft.SNAPSHOT_THRESHOLD = 10**12
     cluster.heal()
     last_index = leader.log.last_index
     run_until("sending one", lambda: cluster.rafts["n2"].last_applied >= last_index)
+
     cluster.start("n2")
     run_until("restoring it", lambda: cluster.rafts["n2"].last_applied >= last_index)
 
@@ -258,6 +313,29 @@ def check_out(revision: str, folder: Path) -> Path:
     return folder / "raft.py"
 
 
+def measure_binaries(options: argparse.Namespace) -> dict[str, list[Measurement]]:
+    """Measures --bin once or, with --against, both binaries ROUNDS times. The keys are names."""
+    binaries = {options.bin.name: options.bin.resolve()}
+    rounds = ROUNDS if options.against else 1
+    with tempfile.TemporaryDirectory() as folder:
+        if options.against:
+            binaries[options.against] = check_out(options.against, Path(folder))
+
+        measurements: dict[str, list[Measurement]] = {name: [] for name in binaries}
+        for number in range(rounds):
+            for name in sorted(binaries, reverse=number % 2 == 1):  # alternate which goes first
+                measurements[name].append(measure(binaries[name], options))
+    return measurements
+
+
+def print_table(rows: dict[str, list[float]]) -> None:
+    headers = [name.replace("_", " ") for name in Measurement._fields]
+    print(" " * 16, *headers, sep="  ")
+    for name, row in rows.items():
+        cells = [f"{cell:{len(header)},.2f}" for cell, header in zip(row, headers, strict=True)]
+        print(f"{name:16.16}", *cells, sep="  ")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
@@ -271,26 +349,15 @@ def main() -> None:
     options = parser.parse_args()
     if options.keys:
         return measure_large_store(options.keys)
-    binaries = {options.bin.name: options.bin.resolve()}
-    with tempfile.TemporaryDirectory() as folder:
-        if options.against:
-            binaries[options.against] = check_out(options.against, Path(folder))
-        measurements: dict[str, list[Measurement]] = {name: [] for name in binaries}
-        for number in range(ROUNDS if options.against else 1):
-            for name in sorted(binaries, reverse=number % 2 == 1):
-                measurements[name].append(measure(binaries[name], options))
-    rows = {
-        name: [median(column) for column in zip(*measurements[name], strict=True)]
-        for name in binaries
-    }
+
+    rows = {}
+    for name, measurements in measure_binaries(options).items():
+        columns = zip(*measurements, strict=True)
+        rows[name] = [median(column) for column in columns]
     if options.against:
-        this, that = rows.values()
-        rows["ratio"] = [value / other for value, other in zip(this, that, strict=True)]
-    headers = [name.replace("_", " ") for name in Measurement._fields]
-    print(" " * 16, *headers, sep="  ")
-    for name, row in rows.items():
-        cells = [f"{cell:{len(header)},.2f}" for cell, header in zip(row, headers, strict=True)]
-        print(f"{name:16.16}", *cells, sep="  ")
+        current, baseline = rows.values()
+        rows["ratio"] = [value / other for value, other in zip(current, baseline, strict=True)]
+    print_table(rows)
 
 
 if __name__ == "__main__":
