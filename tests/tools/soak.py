@@ -114,9 +114,12 @@ def arguments(seed: int, binary: str) -> list[str]:
     extras = f"{SMALL_LIMITS} {EXTREME_CLOCKS}" if is_raft_py(binary) else ""
     argv = ["--bin", binary, "--seed", str(seed)]
     for template in f"{COMMON} {PROFILES[profile(seed)]} {extras}".split():
-        parts = rng.choice(template.split("|")).split(",")
-        chosen = [part for part in parts if part[-1] != "?" or rng.random() < 0.5]
-        if chosen or not template.startswith("--"):
+        alternative = rng.choice(template.split("|"))
+        parts = alternative.split(",")
+        chosen = [part for part in parts if not part.endswith("?") or rng.random() < 0.5]
+        # An optional flag is dropped, but an empty value stays, because its flag needs one.
+        is_dropped_flag = template.startswith("--") and not chosen
+        if not is_dropped_flag:
             argv.append(",".join(chosen).replace("?", ""))
     return argv
 
@@ -141,8 +144,10 @@ def simulate(options: Options) -> SeedResult:
         run = Record(options, folder)
         run_test(run)
         failure = strict_failure_of(run)
-        kind, description = (failure.kind, describe(run)) if failure else ("", "")
+        kind = failure.kind if failure else ""
+        description = describe(run) if failure else ""
         logs = "".join(log.read_text(errors="replace") for log in folder.glob("node-logs/*"))
+
     coverage = {name: logs.count(line) for name, line in COVERAGE.items()}
     invoked = sum(op.type == "invoke" for op in client_events(run.history))
     served = sum(outcome(op) in ("ok", "rejected") for op in client_events(run.history))
@@ -182,7 +187,8 @@ def run_locally(binary: str, seeds: range, size: int) -> Generator[SeedResult, N
     with closing(Workers(Path(tempfile.mkdtemp()), run)) as workers:
         while waiting or workers.running:
             while waiting and len(workers.running) < size:
-                workers.submit(seed := waiting.popleft(), tag=seed)
+                seed = waiting.popleft()
+                workers.submit(seed, tag=seed)
             for result, seed in workers.finished(timeout=None):
                 yield result or SeedResult(seed, kind="worker-died", description="its worker died")
 
@@ -196,8 +202,62 @@ def run_on_dask(binary: str, seeds: range, address: str) -> Generator[SeedResult
     yield from executor.map(partial(run_in_subprocess, binary), seeds)
 
 
-def main(argv: list[str]) -> int:
-    """Runs the seeds, and returns the exit status."""
+class Totals:
+    """The sums over the seeds that have finished."""
+
+    def __init__(self, planned_seeds: int) -> None:
+        self._planned_seeds = planned_seeds
+        self._start = time.monotonic()
+        self.seeds = self.operations = self.served = 0
+        self.failures = Counter[str]()  # counts by class of failure
+        self.coverage = Counter(dict.fromkeys(COVERAGE, 0))
+
+    def add(self, result: SeedResult) -> None:
+        self.seeds += 1
+        self.operations += result.operations
+        self.served += result.served
+        self.coverage.update(result.coverage)
+        if result.kind:
+            self.failures[result.kind] += 1
+
+    def progress_line(self) -> str:
+        seconds = max(time.monotonic() - self._start, 0.001)
+        pace = 60 * self.seeds / seconds
+        # A low share means that the cluster was mostly unavailable, so the runs tested little.
+        share = self.served / max(self.operations, 1)
+        return (
+            f"{self.seeds:,} of {self._planned_seeds:,} seeds, {pace:,.0f} per minute, "
+            f"{self.operations:,} operations, {percent(share)} served"
+        )
+
+
+def print_failure(console: Console, result: SeedResult, binary: str) -> None:
+    """Prints why a seed failed, and the command that reproduces it."""
+    command = shlex.join(["./maelstrom", "test", *arguments(result.seed, binary)])
+    name = f"seed {result.seed} ({profile(result.seed)})"
+    console.print(f"{name}: {result.description}\n    {command}", RED)
+    console.flush()
+
+
+def print_summary(console: Console, totals: Totals) -> None:
+    console.progress("")
+    console.print(totals.progress_line())
+    for kind, total in totals.failures.most_common():
+        console.print(f"{total:>6} failed: {kind}", RED)
+    if totals.seeds and not totals.failures:
+        console.print("No seed failed.")
+
+
+def check_coverage(console: Console, coverage: Counter[str]) -> bool:
+    """Prints how often each line in COVERAGE was logged. Returns whether all of them were."""
+    console.print(", ".join(f"{total:,} {name}" for name, total in coverage.items()))
+    is_covered = all(coverage.values())
+    if not is_covered:
+        console.print("Some code was never exercised (see the 0 above). Try more seeds.", RED)
+    return is_covered
+
+
+def _parser() -> Parser:
     parser = Parser(prog="soak", description=__doc__, allow_abbrev=False)
     add = parser.add_argument
     add(
@@ -229,57 +289,47 @@ def main(argv: list[str]) -> int:
         help="run on the Dask cluster at this address, such as tcp://host:8786; start its workers "
         "in a clone of this repository, with PYTHONPATH=.:tests",
     )
-    args = parser.parse_args(argv)
-    flags.parse(arguments(args.first, args.bin))  # exits if the binary does not exist
-    console, failed = Console(), Counter[str]()  # counts by class of failure
-    coverage = Counter(dict.fromkeys(COVERAGE, 0))
-    ran = operations = served = exit_status = 0
-    start = shown = time.monotonic()
+    return parser
 
-    def progress() -> str:
-        pace = 60 * ran / max(time.monotonic() - start, 0.001)
-        # A low share means that the cluster was mostly unavailable, so the runs tested little.
-        share = served / max(operations, 1)
-        done = f"{operations:,} operations, {percent(share)} served"
-        return f"{ran:,} of {args.seeds:,} seeds, {pace:,.0f} per minute, {done}"
+
+def main(argv: list[str]) -> int:
+    """Runs the seeds, and returns the exit status."""
+    args = _parser().parse_args(argv)
+    flags.parse(arguments(args.first, args.bin))  # exits if the binary does not exist
 
     seeds = range(args.first, args.first + args.seeds)
     if args.dask:
         results = run_on_dask(args.bin, seeds, args.dask)
     else:
         results = run_locally(args.bin, seeds, args.workers)
+
+    console = Console()
+    totals = Totals(args.seeds)
+    progress_shown_at = time.monotonic()
+    is_interrupted = False
     try:
         with interruptible(), closing(results):
             for result in results:
-                ran, operations = ran + 1, operations + result.operations
-                served += result.served
-                coverage.update(result.coverage)
+                totals.add(result)
                 if result.kind:
-                    failed[result.kind] += 1
-                    command = shlex.join(["./maelstrom", "test", *arguments(result.seed, args.bin)])
-                    name = f"seed {result.seed} ({profile(result.seed)})"
-                    console.print(f"{name}: {result.description}\n    {command}", RED)
-                    console.flush()
-                if time.monotonic() - shown >= console.progress_interval:
-                    shown = time.monotonic()
-                    console.progress(progress())
+                    print_failure(console, result, args.bin)
+                if time.monotonic() - progress_shown_at >= console.progress_interval:
+                    progress_shown_at = time.monotonic()
+                    console.progress(totals.progress_line())
     except Interrupted as interrupt:
         console.print(f"Stopped by {interrupt}")
-        exit_status = 130
-    console.progress("")
-    console.print(progress())
-    for kind, total in failed.most_common():
-        console.print(f"{total:>6} failed: {kind}", RED)
-    if ran and not failed:
-        console.print("No seed failed.")
+        is_interrupted = True
+
+    print_summary(console, totals)
     is_covered = True
     if is_raft_py(args.bin):
-        console.print(", ".join(f"{total:,} {name}" for name, total in coverage.items()))
-        if not (is_covered := all(coverage.values())):
-            console.print("Some code was never exercised (see the 0 above). Try more seeds.", RED)
+        is_covered = check_coverage(console, totals.coverage)
     console.flush()
     console.close()
-    return exit_status or int(bool(failed) or not is_covered)
+
+    if is_interrupted:
+        return 130
+    return 0 if is_covered and not totals.failures else 1
 
 
 if __name__ == "__main__":
