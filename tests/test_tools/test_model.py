@@ -33,3 +33,9 @@ def test_a_missing_spin_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.argv", ["check"])
     with pytest.raises(SystemExit, match="apt-get install spin"):
         check.main()
+
+
+def test_a_scope_names_its_bounds_and_the_features_that_are_on() -> None:
+    scope = check.Scope(nodes=3, terms=2, entries=1, losses=2, campaigns=1, reads=True)
+    expected = "nodes 3, terms 2, entries 1, losses 2, lost at once any, campaigns 1, reads"
+    assert str(scope) == expected

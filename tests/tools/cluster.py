@@ -118,7 +118,8 @@ class BaseCluster(World, Generic[ServerT]):
 
     def cut(self, node_id: str, *others: str) -> None:
         """Cuts the links between a node and these others (by default, all of its peers)."""
-        self.cuts |= {frozenset((node_id, other)) for other in others or self.peers(node_id)}
+        for other in others or self.peers(node_id):
+            self.cuts.add(frozenset((node_id, other)))
 
     def heal(self) -> None:
         """Restores all links."""
@@ -181,10 +182,12 @@ class RaftCluster(BaseCluster[ReplicatedServer]):
 
     def leader(self) -> str:
         """Returns the leader of the latest term, or "" if that term has no leader."""
-        rafts = self.rafts.items()
-        term = max((raft.term for _, raft in rafts), default=0)
-        leaders = (id for id, raft in rafts if isinstance(raft.role, Leader) and raft.term == term)
-        return next(leaders, "")
+        rafts = self.rafts
+        latest_term = max((raft.term for raft in rafts.values()), default=0)
+        for node_id, raft in rafts.items():
+            if isinstance(raft.role, Leader) and raft.term == latest_term:
+                return node_id
+        return ""
 
     def ask(self, node_id: str, body: Body, seconds: float = 1) -> Body:
         """Sends a client request, runs until the reply arrives, and returns its body."""
@@ -233,12 +236,15 @@ class SlowCluster(RaftCluster):
             raft.storage = SlowDisk(self.nodes[node_id], save_time)
 
     def sent(self, node: InProcessNode, message: Message) -> None:
-        link = message["src"], message["dest"]
         if message["dest"] not in self.ids:
             super().sent(node, message)
             return
+
+        link = message["src"], message["dest"]
         start = max(node.now(), self.link_free_at[link])
-        self.link_free_at[link] = start + len(encode(message)) / self.bandwidth[link]
+        transmission_time = len(encode(message)) / self.bandwidth[link]
+        self.link_free_at[link] = start + transmission_time
+
         latency = self.latency[link] + self.jitter * self.random.expovariate(1)  # inf if it is cut
         if latency < math.inf and self.random.random() >= self.loss:
             self.arrive(self.link_free_at[link] + latency, message)
@@ -283,14 +289,25 @@ class SlowCluster(RaftCluster):
         if self.next_turn(node_id) > end:
             return False
         self.time = max(self.time, self.next_turn(node_id))
-        node, in_flight = self.nodes[node_id], self.in_flight[node_id]
+
+        node = self.nodes[node_id]
         if node.next_due < self.next_arrival(node_id):
             node.run()
         else:
-            self.in_flight[node_id] = [each for each in in_flight if each[0] > self.time]
-            node.receive(*(message for time, message in in_flight if time <= self.time))
-        self.node_free_at[node_id], node.skew = node.now(), 0
+            node.receive(*self._take_arrived(node_id))
+
+        # Saving has advanced the node's clock, and the node is busy until the world's catches up.
+        self.node_free_at[node_id] = node.now()
+        node.skew = 0
         return True
+
+    def _take_arrived(self, node_id: str) -> list[Message]:
+        """Removes the messages that have reached a node from `in_flight`, and returns them."""
+        messages = self.in_flight[node_id]
+        self.in_flight[node_id] = [
+            (time, message) for time, message in messages if time > self.time
+        ]
+        return [message for time, message in messages if time <= self.time]
 
 
 # The fields that `Single` gives a peer's message unless the test sets them
@@ -346,7 +363,8 @@ class Single(RaftCluster):
 
     def hear(self, peer: str, type: str, /, **fields: Any) -> Body:
         """Delivers a request from a peer, and returns the node's reply, or {}."""
-        return self.answer(self.request(self.node_id, self.message(type, **fields), peer)) or {}
+        msg_id = self.request(self.node_id, self.message(type, **fields), peer)
+        return self.answer(msg_id) or {}
 
     def reply(self, peer: str, request: Body | None = None, /, **fields: Any) -> None:
         """Delivers a peer's reply to a request of the node, by default the latest one.
@@ -359,7 +377,8 @@ class Single(RaftCluster):
 
     def forward(self, peer: str, body: Body, **fields: Any) -> int:
         """Delivers a client request as if this peer had forwarded it. Returns its msg_id."""
-        msg_id = self._msg_id = self._msg_id + 1
+        self._msg_id += 1
+        msg_id = self._msg_id
         if body["type"] == "read":
             fields["reads"] = [["c1", {**body, "msg_id": msg_id}]]
         else:

@@ -25,26 +25,37 @@ TRANSACTIONS = [
 ]
 # Maelstrom's exit status for each verdict, and text from its output. An invalid run must be so for
 # the right reason, and not because no operation succeeded.
-VALID, INVALID = (0, "Everything looks good!"), (1, ":linearizable {:valid? false")
+VALID = 0, "Everything looks good!"
+INVALID = 1, ":linearizable {:valid? false"
 MAX_SECONDS = 600  # for one test
 
 
 def commands() -> list[str]:
     """Returns the arguments of each test."""
-    readme = re.sub(r" \\\n +", " ", (ROOT / "README.md").read_text("utf-8"))
-    found = re.findall(r"\./maelstrom (test -w lin-kv [^`\n]*)", readme)
-    found = [each for each in found if not first_extension(shlex.split(each.partition(" -- ")[0]))]
-    with_raft = [each.removesuffix(UNREPLICATED) for each in found if UNREPLICATED in each]
-    return [*found, *with_raft, *TRANSACTIONS]
+    readme = (ROOT / "README.md").read_text("utf-8")
+    readme = re.sub(r" \\\n +", " ", readme)  # joins continued lines
+
+    from_readme = []
+    with_raft = []  # the --unreplicated commands, without that flag
+    for command in re.findall(r"\./maelstrom (test -w lin-kv [^`\n]*)", readme):
+        test_args, _, _ = command.partition(" -- ")
+        if first_extension(shlex.split(test_args)):  # only the workbench can run it
+            continue
+        from_readme.append(command)
+        if UNREPLICATED in command:
+            with_raft.append(command.removesuffix(UNREPLICATED))
+    return [*from_readme, *with_raft, *TRANSACTIONS]
 
 
 def main() -> int:
-    real, _ = runpy.run_path(str(ROOT / "maelstrom"))["choose"](["test"])
+    launcher = runpy.run_path(str(ROOT / "maelstrom"))
+    real, _ = launcher["choose"](["test"])
     if not real:
         sys.exit(
             "make real needs the real Maelstrom and Java. Run `make maelstrom`, or set $MAELSTROM "
             "to its path."
         )
+
     failures = 0
     for command in commands():
         status, text = INVALID if UNREPLICATED in command else VALID

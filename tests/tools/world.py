@@ -103,8 +103,10 @@ class World:
         if message["body"]["type"] == "init_ok":
             self.ready.append(node.node_id)
             return
-        is_server = message["dest"] in self.nodes or message["dest"] in self.services.by_name
-        (self.mail if is_server else self.inbox).append(message)
+        if message["dest"] in self.nodes or message["dest"] in self.services.by_name:
+            self.mail.append(message)
+        else:
+            self.inbox.append(message)
 
     def count_turn(self, node: InProcessNode, *work: object) -> None:
         """Counts one turn of a node's event loop, and fails the test if the nodes are livelocked.
@@ -128,7 +130,8 @@ class World:
 
         Exceptions from the program propagate. Raises ValueError if it never calls main().
         """
-        world, incarnation = self, self._next_incarnation(node_id)
+        world = self  # inside ProgramNode, `self` is the node
+        incarnation = self._next_incarnation(node_id)
         instances: list[InProcessNode] = []
 
         class ProgramNode(InProcessNode):
@@ -142,6 +145,7 @@ class World:
         if names.get("time") is time:
             hint = "use node.now(), which follows the virtual clock"
             warnings.warn(f"{program} imports `time`; {hint}", stacklevel=2)
+
         running = [node for node in instances if node.has_called_main]
         if not running:
             raise ValueError(f"{program} must create a node.Node and call its main()")

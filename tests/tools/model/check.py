@@ -41,9 +41,17 @@ class Scope(NamedTuple):
     reads: bool = False
 
     def __str__(self) -> str:
-        fields = ((name.replace("_", " "), value) for name, value in self._asdict().items())
-        shown = ((name, value) for name, value in fields if value is not False)
-        return ", ".join(name if it is True else f"{name} {it or 'any'}" for name, it in shown)
+        parts = []
+        for field, value in self._asdict().items():
+            name = field.replace("_", " ")
+            if isinstance(value, bool):
+                if value:
+                    parts.append(name)
+            elif value == ANY:
+                parts.append(f"{name} any")
+            else:
+                parts.append(f"{name} {value}")
+        return ", ".join(parts)
 
 
 class Run(NamedTuple):
@@ -94,12 +102,13 @@ def search(run: Run, folder: Path) -> Result:
     defines = [f"-D{name}={value}" for name, value in settings.items()]
     is_short = run.mutant and run.scope.nodes == 3  # optimizing would take longer than it saves
     flags = ["-O0" if is_short else "-O1", "-DSAFETY", "-DNOREDUCE", f"-DMEMLIM={MAX_MEGABYTES}"]
-    shutil.copy(MODEL, folder)
     commands = [
         ["spin", *defines, f"-DMUTANT={run.mutant or 0}", "-a", MODEL.name],
         ["cc", "-w", *flags, "-o", "pan", "pan.c"],
         ["./pan", "-E", "-n", f"-m{MAX_DEPTH}", "-w25"],  # -E: running out of actions is no error
     ]
+
+    shutil.copy(MODEL, folder)
     for command in commands:
         try:
             done = subprocess.run(
@@ -108,7 +117,8 @@ def search(run: Run, folder: Path) -> Result:
         except subprocess.TimeoutExpired:
             return Result(f"incomplete after {MAX_SECONDS} s")
         if done.returncode:
-            return Result(f"{command[0]} failed: {(done.stdout + done.stderr).strip()[-500:]}")
+            output = (done.stdout + done.stderr).strip()
+            return Result(f"{command[0]} failed: {output[-500:]}")
     return parse(done.stdout)._replace(seconds=time.monotonic() - start)
 
 
@@ -132,7 +142,9 @@ def check(run: Run) -> bool:
     with tempfile.TemporaryDirectory() as name:
         result = search(run, Path(name))
         is_expected = result.outcome == run.expected
-        text = f"{'ok' if is_expected else 'FAILED':6} {run.mutant or 'raft.py'} ({run.scope}): "
+
+        status = "ok" if is_expected else "FAILED"
+        text = f"{status:6} {run.mutant or 'raft.py'} ({run.scope}): "
         text += f"{result.outcome}, {result.states:,} states, {result.seconds:.0f} s"
         if result.outcome == COUNTEREXAMPLE and not is_expected:
             replay = subprocess.run(["./pan", "-S"], cwd=name, capture_output=True, text=True)
@@ -147,8 +159,12 @@ def main() -> int:
     nodes = parser.parse_args().nodes
     if not (shutil.which("spin") and shutil.which("cc")):
         sys.exit("make model needs Spin and a C compiler. On Debian: apt-get install spin gcc")
-    runs = [*map(Run, SCOPES), *(Run(scope, mutant) for mutant, scope in MUTANTS.items())]
-    runs = [run for run in runs if nodes in (None, run.scope.nodes)]
+
+    runs = [Run(scope) for scope in SCOPES]
+    runs += [Run(scope, mutant) for mutant, scope in MUTANTS.items()]
+    if nodes is not None:
+        runs = [run for run in runs if run.scope.nodes == nodes]
+
     with ThreadPoolExecutor(min(2, os.cpu_count() or 1)) as pool:  # each may take gigabytes
         passed = sum(pool.map(check, runs))
     print(f"{passed} of {len(runs)} runs had the expected result.")
