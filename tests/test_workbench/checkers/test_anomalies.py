@@ -48,6 +48,9 @@ def test_checker_reports_anomaly(workload: str, example: Example) -> None:
             one_by_one("0 poll [[:take 1]]"),
             "the poll at index 0 must be a list like [[:send key message]] or",
         ),
+        ("kafka", one_by_one(polled(0, '["a" 10]')), "the poll at index 0 must be a list like"),
+        ("kafka", one_by_one("0 poll [[:poll]]"), "the ok poll at index 1 has no result"),
+        ("kafka", one_by_one("0 poll nil"), "the ok poll at index 1 has no result"),
         ("g-set", one_by_one("0 read 7"), "the read at index 1 must be a list, not 7"),
         ("g-counter", one_by_one("0 add nil"), "the add at index 1 must add an integer, not nil"),
         ("g-set", "0 ok read 7", "process 0 completes a read at index 0 without a matching"),
@@ -97,6 +100,13 @@ def test_unknown_model_gives_unknown_verdict() -> None:
     verdict = check_history("txn-list-append", history(at_once("[[:r 1 nil]]")), settings)
     assert verdict.valid is None
     assert "a,b" in find(verdict.reasons, "uncheckable-history").details["error"]
+
+
+@pytest.mark.parametrize("micro_op", ["[]", "7"])
+def test_micro_op_without_a_name_gives_unknown_verdict(micro_op: str) -> None:
+    verdict = check_history("txn-list-append", history(at_once(f"[{micro_op}]")))
+    assert verdict.valid is None
+    assert micro_op in find(verdict.reasons, "uncheckable-history").details["error"]
 
 
 def test_internal_anomaly_is_a_warning_if_the_model_allows_it() -> None:
