@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import random
 import re
 import shutil
 import subprocess
 import sys
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,11 +23,14 @@ from support.findings import find
 from support.simulated import findings, problems, simulate
 from support.terminal import ENVIRONMENT, runnable
 from workbench.explain.outcomes import CHALLENGE_GOALS, challenge_goals
+from workbench.model.history import Op
 from workbench.model.journal import MAX_BODY_CHARS
+from workbench.model.options import Settings
 from workbench.model.record import Record
 from workbench.model.verdict import get_in
 from workbench.report.diagnostics import render
 from workbench.workloads import description
+from workbench.workloads.g_set import GSet
 
 
 def run_example(folder: Path, workload: str, node: str, args: str) -> Record:
@@ -85,6 +91,33 @@ def test_each_thread_does_a_final_read_after_the_network_heals(
     assert [(op.process, op.f) for op in final] == [(thread, "read") for thread in range(5)]
     assert len({op.time for op in final}) == 1
     assert not any(message.lost for message in run.messages if message.sent_at > healed)
+
+
+@pytest.mark.parametrize(
+    ("values", "repeats"),
+    [
+        ([[0], [], [0, 1]], [2, 0, 1]),
+        ([[0], [0, 1], []], []),
+        ([[0, 1], None, [0, 1]], []),
+        ([None, None, None], []),
+    ],
+)
+def test_final_reads_are_repeated_if_the_last_one_hides_a_loss(
+    values: list[list[int] | None], repeats: list[int]
+) -> None:
+    """`values` holds what each thread reads, or None if its read fails."""
+    workload = GSet(random.Random(0), Settings())
+    while workload.generate_op() != ("add", 1):
+        pass
+    readers = []
+
+    async def read(thread: int, *_: object) -> Op:
+        readers.append(thread)
+        outcome = "fail" if values[thread] is None else "ok"
+        return Op(thread, outcome, "read", values[thread], time=0, index=0)
+
+    asyncio.run(workload.finish([partial(read, thread) for thread in range(3)]))
+    assert readers == [0, 1, 2, *repeats]
 
 
 def test_the_broadcast_node_meets_the_gossip_glomers_goals(tmp_path: Path) -> None:
