@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -67,7 +67,9 @@ class Element:
         absent = self.last_absent.invocation.index if self.last_absent else -1
         if present > absent:
             return "stable"
-        return "lost" if self.known and absent > self.known.index else "never-read"
+        if self.known and absent > self.known.index:
+            return "lost"
+        return "never-read"
 
     @property
     def latency(self) -> int:
@@ -85,49 +87,65 @@ def check(ops: Sequence[Op]) -> Verdict:
     `[key nil]`, and adds with `[key element]`.
     """
     read_arguments = (op.value for op in ops if (op.type, op.f) == ("invoke", "read"))
-    if not any(isinstance(value, list) and value[1:] == [None] for value in read_arguments):
+    has_keys = any(isinstance(value, list) and value[1:] == [None] for value in read_arguments)
+    if not has_keys:
         return _check_set(client_events(ops))
+
     verdicts = {key: _check_set(events) for key, events in by_key(ops).items()}
     findings, lost = [], []
     for key, verdict in verdicts.items():
         findings += [replace(finding, keys=[key]) for finding in verdict.findings]
         lost += [[key, element] for element in verdict.results[Keyword("lost")]]
-    entries = {"results": {key: verdict.results for key, verdict in verdicts.items()}, "lost": lost}
-    return Verdict.of(
-        combine_validity(verdict.valid for verdict in verdicts.values()), entries, findings
-    )
+    results = {key: verdict.results for key, verdict in verdicts.items()}
+    valid = combine_validity(verdict.valid for verdict in verdicts.values())
+    return Verdict.of(valid, {"results": results, "lost": lost}, findings)
 
 
 def _check_set(ops: Sequence[Op]) -> Verdict:
-    by_value = {identity(op.value): Element(op.value, op) for op in ops if _is_add_invocation(op)}
-    oks = [each for each in completed_operations(ops) if each.type == "ok"]
-    reads = [each for each in oks if each.f == "read"]
-    _mark_known(by_value, oks)
-    _mark_last_reads(by_value, reads)
+    """Checks the events of a single set."""
+    elements = {identity(op.value): Element(op.value, op) for op in ops if _is_add_invocation(op)}
+    oks = [operation for operation in completed_operations(ops) if operation.type == "ok"]
+    reads = [operation for operation in oks if operation.f == "read"]
+    _mark_known(elements, oks)
+    _mark_last_reads(elements, reads)
 
-    by_outcome: dict[str, list[Element]] = {"stable": [], "lost": [], "never-read": []}
-    for element in clojure.try_sort(by_value.values(), key=lambda element: element.value):
-        by_outcome[element.outcome].append(element)
-    valid = False if by_outcome["lost"] else True if by_outcome["stable"] else None
+    by_outcome = _group_by_outcome(elements.values())
+    valid = _validity(by_outcome)
 
     # If an integer was read back as a float or a string, the integer looks lost. Report the type
     # change instead of the loss.
     unexpected = list(_unexpected_elements(ops))
     retyped = [finding for finding in unexpected if "integer" in finding.details]
-    retyped_values = {finding.details["integer"] for finding in retyped}
-    lost = [each for each in by_outcome["lost"] if identity(each.value) not in retyped_values]
+    never_added = [finding for finding in unexpected if "integer" not in finding.details]
+    lost = _without_retyped(by_outcome["lost"], retyped)
 
-    findings = [each if valid else replace(each, severity="reason") for each in retyped[:1]]
+    findings: list[Finding] = []
+    if retyped:
+        findings.append(replace(retyped[0], severity="warning" if valid else "reason"))
     findings += _repeated_element(reads)
-    findings += [finding for finding in unexpected if "integer" not in finding.details]
+    findings += never_added
     if valid:
-        findings += _late_element(list(by_value.values()), reads)
+        findings += _late_element(list(elements.values()), reads)
     elif lost:
         findings.append(_lost_element(lost[-1], count=len(lost)))
     elif valid is None:
-        case = "no-adds" if not by_value else "never-read" if reads else "no-reads"
-        findings.append(reason("inconclusive", case=case))
+        findings.append(_inconclusive(elements, reads))
     return Verdict.of(valid, _result_entries(by_outcome), findings)
+
+
+def _group_by_outcome(elements: Iterable[Element]) -> dict[str, list[Element]]:
+    by_outcome: dict[str, list[Element]] = {"stable": [], "lost": [], "never-read": []}
+    for element in clojure.try_sort(elements, key=lambda element: element.value):
+        by_outcome[element.outcome].append(element)
+    return by_outcome
+
+
+def _validity(by_outcome: dict[str, list[Element]]) -> bool | None:
+    if by_outcome["lost"]:
+        return False
+    if by_outcome["stable"]:
+        return True
+    return None
 
 
 def _is_add_invocation(op: Op) -> bool:
@@ -152,10 +170,14 @@ def _values_read(op: Op) -> list[Any]:
 def _mark_known(elements: dict[Any, Element], oks: Sequence[Operation]) -> None:
     """Sets each element's `known` to the first completion that proves the element exists."""
     remaining = set(elements)
-    for op in (each.completion for each in oks):
-        if op.f != "read" and op.f not in ADD_OPERATIONS:
+    for operation in oks:
+        op = operation.completion
+        if op.f == "read":
+            values = _values_read(op)
+        elif op.f in ADD_OPERATIONS:
+            values = [identity(op.value)]
+        else:
             continue
-        values = _values_read(op) if op.f == "read" else [identity(op.value)]
         for value in remaining.intersection(values):
             if elements[value].add.index < op.index:
                 elements[value].known = op
@@ -169,21 +191,31 @@ def _mark_last_reads(elements: dict[Any, Element], reads: Sequence[Operation]) -
     """
     in_add_order = sorted(elements, key=lambda value: elements[value].add.index)
     add_indices = [elements[value].add.index for value in in_add_order]
-    needs_present, needs_absent = set(elements), set(elements)
+    needs_present = set(elements)
+    needs_absent = set(elements)
     for read in sorted(reads, key=lambda read: read.invocation.index, reverse=True):
-        values, end = set(_values_read(read.completion)), read.completion.index
-        added = in_add_order[: bisect(add_indices, end)]
+        values = set(_values_read(read.completion))
+        end = read.completion.index
+
         present = {value for value in needs_present & values if elements[value].add.index < end}
-        absent = needs_absent.intersection(added) - values
         for value in present:
             elements[value].last_present = read
+        needs_present -= present
+
+        added = in_add_order[: bisect(add_indices, end)]
+        absent = needs_absent.intersection(added) - values
         for value in absent:
             elements[value].last_absent = read
-        needs_present -= present
         needs_absent -= absent
 
 
 # Findings
+
+
+def _without_retyped(elements: Sequence[Element], retyped: Sequence[Finding]) -> list[Element]:
+    """Leaves out the integers that the `retyped` findings report as read with another type."""
+    integers = {finding.details["integer"] for finding in retyped}
+    return [element for element in elements if identity(element.value) not in integers]
 
 
 def _lost_element(example: Element, count: int) -> Finding:
@@ -191,6 +223,15 @@ def _lost_element(example: Element, count: int) -> Finding:
     case = "read" if example.known.f == "read" else "acknowledged"
     events = example.known, example.last_absent.invocation
     return reason("lost-element", *events, values=[example.value], count=count, case=case)
+
+
+def _inconclusive(elements: dict[Any, Element], reads: Sequence[Operation]) -> Finding:
+    """Explains why no element is either stable or lost."""
+    if not elements:
+        return reason("inconclusive", case="no-adds")
+    if not reads:
+        return reason("inconclusive", case="no-reads")
+    return reason("inconclusive", case="never-read")
 
 
 def _unexpected_elements(ops: Sequence[Op]) -> Iterator[Finding]:
@@ -203,18 +244,20 @@ def _unexpected_elements(ops: Sequence[Op]) -> Iterator[Finding]:
         elif (op.type, op.f) == ("ok", "read"):
             values = _values_read(op)
             new = set(values) - added - first_reads.keys()
-            first_reads |= dict.fromkeys(sorted(new, key=values.index), op)
+            for value in sorted(new, key=values.index):
+                first_reads[value] = op
+
     for value, op in first_reads.items():
         yield warning("unexpected-element", op, values=[value], **type_change(value, added))
 
 
 def _repeated_element(reads: Sequence[Operation]) -> Iterator[Finding]:
     """Yields a warning for the first read that returned an element more than once."""
-    for read in (each.completion for each in reads):
-        values = _values_read(read)
+    for read in reads:
+        values = _values_read(read.completion)
         if len(set(values)) < len(values):
             value, times = Counter(values).most_common(1)[0]
-            yield warning("repeated-element", read, values=[value], times=times)
+            yield warning("repeated-element", read.completion, values=[value], times=times)
             return
 
 
@@ -224,8 +267,9 @@ def _late_element(elements: Sequence[Element], reads: Sequence[Operation]) -> It
         if not read.invocation.extra("final?"):
             continue
         values = set(_values_read(read.completion))
+        start = read.invocation.index
         for element in elements:
-            known, start = element.known, read.invocation.index
+            known = element.known
             if known and known.index < start and identity(element.value) not in values:
                 yield warning("late-element", known, read.completion, values=[element.value])
                 return
@@ -241,6 +285,7 @@ def _result_entries(by_outcome: dict[str, list[Element]]) -> dict[str, Any]:
         entries[f"{name}-count"] = len(group)
         if name != "stable":
             entries[name] = [element.value for element in group]
+
     worst = sorted(stale, key=lambda element: element.latency)[::-1]
     entries["worst-stale"] = [_stale_entry(element) for element in worst[:MAX_WORST_STALE]]
     # Jepsen's checker has these entries but never detects a duplicate, so they are always empty.
