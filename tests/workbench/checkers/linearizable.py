@@ -33,7 +33,7 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from heapq import heappop, heappush
-from itertools import islice, takewhile
+from itertools import islice
 from typing import Any
 
 from workbench.model.edn import Keyword, List, Symbol, TaggedMap, identity, keyed
@@ -129,9 +129,11 @@ def check(
     for key, events in by_key(ops).items():
         analysis, key_findings = _check_key(events, budget, assumptions, lenient)
         analyses[key] = analysis
-        findings += [replace(each, keys=[] if key is None else [key]) for each in key_findings]
+        keys = [] if key is None else [key]
+        findings += [replace(finding, keys=keys) for finding in key_findings]
         if analysis.valid is False:
             files[f"independent/{show(key)}/linear.svg"] = replace(analysis, finding=findings[-1])
+
     entries = {
         "results": {key: _knossos_results(analysis) for key, analysis in analyses.items()},
         "failures": [key for key, analysis in analyses.items() if analysis.valid is False],
@@ -151,7 +153,8 @@ def _check_key(
     less evidence, to decide whether the anomaly makes the history invalid or is only a warning.
     """
     analysis = analyse(ops, budget, assumptions, Evidence.ALL)
-    findings, needs_error_20 = [], False
+    findings: list[Finding] = []
+    needs_error_20 = False
     if analysis.valid is False and (anomaly := analysis.finding):
         analysis = analyse(ops, budget, assumptions, Evidence.KNOSSOS)
         if analysis.valid is not False and not lenient:
@@ -179,12 +182,13 @@ def analyse(
     budget goes to a breadth-first search, which is faster at proving that no linearization exists.
     """
     register = Register(ops, assumptions, evidence)
-    share = min(budget, DEPTH_FIRST_BUDGET + 2 * len(register.known))
-    analysis = None
     if candidates := _candidates(register.known, limit=10 * budget):
-        analysis = _search(register, candidates, share, depth_first=True)
-        analysis = analysis or _search(register, candidates, budget - share, depth_first=False)
-    return analysis or Analysis(None, reason("inconclusive", case="over-budget", budget=budget))
+        share = min(budget, DEPTH_FIRST_BUDGET + 2 * len(register.known))
+        if analysis := _search(register, candidates, share, depth_first=True):
+            return analysis
+        if analysis := _search(register, candidates, budget - share, depth_first=False):
+            return analysis
+    return Analysis(None, reason("inconclusive", case="over-budget", budget=budget))
 
 
 # The model
@@ -202,7 +206,9 @@ class Transition:
     def allows(self, state: State) -> bool:
         if self.precondition is None:
             return True
-        return state not in self.precondition if self.negated else state in self.precondition
+        if self.negated:
+            return state not in self.precondition
+        return state in self.precondition
 
 
 class Register:
@@ -220,16 +226,25 @@ class Register:
         # The register value for each state id; the first two ids are ABSENT and NULL.
         self.values: list[Any] = [None, None]
         self.initial = ABSENT if assumptions.initial is None else self._state(assumptions.initial)
+
         self.operations = operations(ops)
-        self.transitions = [each for each in map(self._transition, self.operations) if each]
-        # `known` holds the operations with a known outcome, in completion order. `pending` holds
-        # those with an unknown outcome, in invocation order.
-        known = [each for each in self.transitions if not _is_pending(each.operation)]
-        self.known = sorted(known, key=lambda each: _end(each.operation))
-        self.pending = [each for each in self.transitions if _is_pending(each.operation)]
+        self.transitions: list[Transition] = []
+        self.known: list[Transition] = []  # those with a known outcome, in completion order
+        self.pending: list[Transition] = []  # those with an unknown outcome, in invocation order
+        for op in self.operations:
+            transition = self._transition(op)
+            if transition is None:
+                continue
+            self.transitions.append(transition)
+            if _is_pending(op):
+                self.pending.append(transition)
+            else:
+                self.known.append(transition)
+        self.known.sort(key=lambda transition: _end(transition.operation))
+
         # For each known operation: how many pending operations were invoked before it completed.
-        starts = [each.operation.invocation.index for each in self.pending]
-        self.pending_count = [bisect(starts, _end(each.operation)) for each in self.known]
+        starts = [pending.operation.invocation.index for pending in self.pending]
+        self.pending_count = [bisect(starts, _end(known.operation)) for known in self.known]
 
     def value(self, state: State) -> Any:
         return NO_VALUE if state == ABSENT else self.values[state]
@@ -237,13 +252,15 @@ class Register:
     def is_written(self, value: Any) -> bool:
         """Whether some operation that did not fail writes this value."""
         state = self._states.get(identity(value))
-        return any(each.next_state == state for each in self.transitions)
+        return any(transition.next_state == state for transition in self.transitions)
 
     def _state(self, value: Any) -> State:
-        state = self._states.setdefault(identity(value), len(self.values))
-        if state == len(self.values):
+        """Returns the state that stands for a value, and allocates one if the value is new."""
+        hashable = identity(value)
+        if hashable not in self._states:
+            self._states[hashable] = len(self.values)
             self.values.append(value)
-        return state
+        return self._states[hashable]
 
     def _states_matching(self, value: Any) -> frozenset[State]:
         return frozenset([ABSENT, NULL] if value is None else [self._state(value)])
@@ -308,11 +325,14 @@ class Linearization:
 
     def backwards(self) -> Iterator[Transition]:
         """Yields the transitions, latest first."""
-        return (each for link in self.links() for each in reversed(link.transitions))
+        for link in self.links():
+            yield from reversed(link.transitions)
 
     def last_write(self) -> Operation | None:
-        writes = (each.operation for each in self.backwards() if each.next_state is not None)
-        return next(writes, None)
+        for transition in self.backwards():
+            if transition.next_state is not None:
+                return transition.operation
+        return None
 
 
 # A state of the search: (level, mask, used, path). The first `level` operations of `Register.known`
@@ -329,18 +349,18 @@ def _candidates(known: list[Transition], limit: int) -> list[list[int]]:
     i, and the later ones that were invoked before it completed. Returns [] if there are more than
     `limit` candidates in total.
     """
-    uninvoked = sorted(
-        range(len(known)), key=lambda index: -known[index].operation.invocation.index
-    )
+    starts = [transition.operation.invocation.index for transition in known]
+    uninvoked = sorted(range(len(known)), key=lambda index: starts[index], reverse=True)
     invoked: set[int] = set()
     candidates = []
+    total = 0
     for level, transition in enumerate(known):
-        while uninvoked and known[uninvoked[-1]].operation.invocation.index < _end(
-            transition.operation
-        ):
+        end = _end(transition.operation)
+        while uninvoked and starts[uninvoked[-1]] < end:
             invoked.add(uninvoked.pop())
-        limit -= len(invoked)
-        if limit < 0:
+
+        total += len(invoked)
+        if total > limit:
             return []
         candidates.append(sorted(invoked))
         invoked.discard(level)
@@ -365,22 +385,34 @@ def _search(
     successors: Iterable[Configuration] = [(0, 0, 0, Linearization(None, [], register.initial))]
     while True:
         for successor in successors:
-            configuration = level, mask, used, path = _observe(register, candidates, successor)
+            configuration = _observe(register, candidates, successor)
+            level, mask, used, path = configuration
             if level == len(register.known):
                 return Analysis(True, configs=[_knossos_config(register, path, math.inf)])
+
             others = visited.get((level, mask, path.state), [])
-            if any(other & used == other for other in others):
+            is_dominated = any(other & used == other for other in others)
+            if is_dominated:
                 continue
             undominated = [other for other in others if other & used != used]
             visited[level, mask, path.state] = [*undominated, used]
+
             cost += 1 + (mask.bit_length() + used.bit_length()) // MASK_BITS_PER_BUDGET_UNIT
             if cost > budget:
                 return None
-            length = (level + mask.bit_count()) * (len(register.pending) + 1) + used.bit_count()
-            heappush(queue, (0 if depth_first else length, -cost, configuration))
+
+            if depth_first:
+                priority = 0
+            else:
+                # Order by the number of known operations in the path, and then of pending ones.
+                known_count = level + mask.bit_count()
+                priority = known_count * (len(register.pending) + 1) + used.bit_count()
+            heappush(queue, (priority, -cost, configuration))
+
         if not queue:
             deepest = max(reached)
             return _explain(register, deepest, reached[deepest].values())
+
         _, _, configuration = heappop(queue)
         level, _, _, path = configuration
         reached.setdefault(level, {}).setdefault(path.state, path)
@@ -399,20 +431,20 @@ def _observe(
     observed: list[Transition] = []
     while True:
         for index in candidates[level]:
-            transition, bit = register.known[index], 1 << (index - level)
+            transition = register.known[index]
+            bit = 1 << (index - level)
             if transition.next_state is None and not mask & bit and transition.allows(path.state):
                 mask |= bit
                 observed.append(transition)
         if not mask & 1:
-            return (
-                level,
-                mask,
-                used,
-                Linearization(path, observed, path.state) if observed else path,
-            )
+            break
         while mask & 1:
             mask >>= 1
             level += 1
+
+    if observed:
+        path = Linearization(path, observed, path.state)
+    return level, mask, used, path
 
 
 def _successors(
@@ -427,15 +459,18 @@ def _successors(
     level, mask, used, path = configuration
     tried: set[tuple[frozenset[State] | None, State]] = set()
     for index in range(register.pending_count[level]):
-        transition, bit = register.pending[index], 1 << index
+        transition = register.pending[index]
+        bit = 1 << index
         state = transition.next_state
         if state is None or used & bit or (transition.precondition, state) in tried:
             continue
         tried.add((transition.precondition, state))
         if state != path.state and transition.allows(path.state):
             yield level, mask, used | bit, Linearization(path, [transition], state)
+
     for index in reversed(candidates):
-        transition, bit = register.known[index], 1 << (index - level)
+        transition = register.known[index]
+        bit = 1 << (index - level)
         state = transition.next_state
         if state is not None and not mask & bit and transition.allows(path.state):
             yield level, mask | bit, used, Linearization(path, [transition], state)
@@ -446,12 +481,13 @@ def _successors(
 
 def _explain(register: Register, level: int, dead_ends: Iterable[Linearization]) -> Analysis:
     """Builds the analysis of a history in which `register.known[level]` cannot be linearized."""
+
+    def known_writes_first(path: Linearization) -> tuple[bool, str]:
+        return _is_pending(path.last_write()), show(register.value(path.state))
+
     failed = register.known[level]
     op = failed.operation
-    paths = sorted(
-        dead_ends,
-        key=lambda path: (_is_pending(path.last_write()), show(register.value(path.state))),
-    )[:MAX_FINAL_PATHS]
+    paths = sorted(dead_ends, key=known_writes_first)[:MAX_FINAL_PATHS]
     return Analysis(
         valid=False,
         finding=_stale_read(register, failed, paths) or _non_linearizable(register, level, paths),
@@ -472,23 +508,23 @@ def _stale_read(
     before the read began.
     """
     read = failed.operation
-    source_ends = [
-        _end(each.operation)
-        for each in register.transitions
-        if each.next_state is not None
-        and failed.allows(each.next_state)
-        and each.operation.invocation.index < _end(read)
-    ]
-    if read.f != "read" or not (source_ends or failed.allows(register.initial)):
+    if read.f != "read":
         return None
+
+    source_ends = []
+    for transition in register.transitions:
+        stores_value = transition.next_state is not None and failed.allows(transition.next_state)
+        if stores_value and transition.operation.invocation.index < _end(read):
+            source_ends.append(_end(transition.operation))
+    if not source_ends and not failed.allows(register.initial):
+        return None
+
     last_source_end = max(source_ends, default=-1)
     for path in paths:
         write = path.last_write()
-        if (
-            write
-            and last_source_end < write.invocation.index
-            and _end(write) < read.invocation.index
-        ):
+        if write is None:
+            continue
+        if last_source_end < write.invocation.index and _end(write) < read.invocation.index:
             return Finding(
                 "stale-read",
                 values=[read.value, register.value(path.state)],
@@ -507,30 +543,49 @@ def _non_linearizable(register: Register, level: int, paths: Sequence[Linearizat
     replaced by a count, "unknown_writes".
     """
     failed = register.known[level]
-    op, unknown_writes = failed.operation, None
+    op = failed.operation
+    unknown_writes = None
     if len(paths) > 2 and _is_pending(paths[1].last_write()):
-        paths, unknown_writes = paths[:1], register.pending_count[level]
+        paths = paths[:1]
+        unknown_writes = register.pending_count[level]
+
+    values = list(op.value) if op.f == "cas" else [op.value]
+    events = [op.invocation.index]
     states = []
     for path in paths:
-        origin = (path.last_write(), _witness(path, op)) if len(paths) <= 2 else ()
-        states.append(
-            [register.value(path.state), *(each.invocation.index for each in origin if each)]
-        )
-    involved = [index for _, *indices in states for index in indices]
-    if failed_write := _failed_source(register, op):
-        involved.append(failed_write.invocation.index)
-    arguments = op.value if op.f == "cas" else [op.value]
+        value = register.value(path.state)
+        indices = _origin_indices(path, op) if len(paths) <= 2 else []
+        values.append(value)
+        events += indices
+        states.append([value, *indices])
+
+    failed_write = _failed_source(register, op)
+    if failed_write:
+        events.append(failed_write.invocation.index)
+
+    if failed.negated:
+        case = "mismatch"
+    elif op.type == "fail":
+        case = "absent"
+    else:
+        case = op.f
     return Finding(
         "non-linearizable",
-        values=[*arguments, *(value for value, *_ in states)],
-        events=[op.invocation.index, *involved],
+        values=values,
+        events=events,
         details={
-            "case": "mismatch" if failed.negated else "absent" if op.type == "fail" else op.f,
+            "case": case,
             "states": states,
             "unknown_writes": unknown_writes,
-            "failed_write": failed_write and failed_write.invocation.index,
+            "failed_write": failed_write.invocation.index if failed_write else None,
         },
     )
+
+
+def _origin_indices(path: Linearization, op: Operation) -> list[int]:
+    """Returns the invocation indices of the path's last write and of its witness, if they exist."""
+    origin = [path.last_write(), _witness(path, op)]
+    return [operation.invocation.index for operation in origin if operation]
 
 
 def _witness(path: Linearization, op: Operation) -> Operation | None:
@@ -542,11 +597,14 @@ def _witness(path: Linearization, op: Operation) -> Operation | None:
     write = path.last_write()
     if not write or _end(write) < op.invocation.index:
         return None
-    since_write = takewhile(lambda link: link.transitions[0].operation is not write, path.links())
-    observers = (
-        each.operation for link in since_write for each in link.transitions if not each.negated
-    )
-    return next((observer for observer in observers if _end(observer) < op.invocation.index), None)
+
+    for link in path.links():
+        if link.transitions[0].operation is write:
+            break
+        for observer in link.transitions:
+            if not observer.negated and _end(observer.operation) < op.invocation.index:
+                return observer.operation
+    return None
 
 
 def _failed_source(register: Register, op: Operation) -> Operation | None:
@@ -557,36 +615,48 @@ def _failed_source(register: Register, op: Operation) -> Operation | None:
     value = op.value[0] if op.f == "cas" else op.value
     if op.type != "ok" or op.f == "write" or register.is_written(value):
         return None
+
     earlier = [other for other in register.operations if other.invocation.index < _end(op)]
     suspects = (other for other in reversed(earlier) if _failed_to_write(other, value))
     for suspect in islice(suspects, MAX_SUSPECTS):
-        # Without its completion, the suspect is pending and may take effect.
-        events = [each.invocation for each in earlier]
-        events += [e.completion for e in earlier if e is not suspect and not _is_pending(e)]
-        events.sort(key=lambda event: event.index)
+        events = _events_with_pending(earlier, suspect)
         if analyse(events, DEPTH_FIRST_BUDGET, register.assumptions, register.evidence).valid:
             return suspect
     return None
 
 
+def _events_with_pending(ops: Sequence[Operation], suspect: Operation) -> list[Op]:
+    """Returns the events of `ops`, without the suspect's completion, so that it may take effect."""
+    invocations = [op.invocation for op in ops]
+    completions = [op.completion for op in ops if op is not suspect and not _is_pending(op)]
+    return sorted(invocations + completions, key=lambda event: event.index)
+
+
 def _failed_to_write(op: Operation, value: Any) -> bool:
     """Whether `op` tried to write `value`, and failed for a reason other than its precondition."""
-    did_not_match = error_code(op.error) in {None, *NOT_FOUND_ERRORS, *MISMATCH_ERRORS}
-    if op.type != "fail" or op.f == "read" or (op.f == "cas" and did_not_match):
+    if op.type != "fail" or op.f == "read":
         return False
-    return bool(identity(op.value[1] if op.f == "cas" else op.value) == identity(value))
+    did_not_match = error_code(op.error) in {None, *NOT_FOUND_ERRORS, *MISMATCH_ERRORS}
+    if op.f == "cas" and did_not_match:
+        return False
+    attempted = op.value[1] if op.f == "cas" else op.value
+    return bool(identity(attempted) == identity(value))
 
 
 def _final_steps(register: Register, path: Linearization, failed: Operation) -> list[Step]:
     """Returns the last steps of a path, followed by a step for the illegal operation `failed`."""
-    backwards = (
-        Step(each.operation, register.value(link.previous.state), register.value(link.state))
-        for link in path.links()
-        if link.previous
-        for each in reversed(link.transitions)
-    )
-    steps, value = list(islice(backwards, MAX_PATH_STEPS)), register.value(path.state)
+    steps = list(islice(_steps_backwards(register, path), MAX_PATH_STEPS))
+    value = register.value(path.state)
     return [*reversed(steps), Step(failed, value, value)]
+
+
+def _steps_backwards(register: Register, path: Linearization) -> Iterator[Step]:
+    for link in path.links():
+        if link.previous:
+            before = register.value(link.previous.state)
+            after = register.value(link.state)
+            for transition in reversed(link.transitions):
+                yield Step(transition.operation, before, after)
 
 
 # Results in Knossos's format
@@ -602,27 +672,31 @@ def _knossos_results(analysis: Analysis) -> Results:
 
 def _knossos_config(register: Register, path: Linearization, end_index: float) -> Results:
     """Returns Knossos's config for a path. Lists pending operations invoked before `end_index`."""
-    linearized = {each.operation.invocation.index: each.operation for each in path.backwards()}
-    last_ok = next((op for op in linearized.values() if op.type == "ok"), None)
-    pending = [
-        _knossos_op(op)
-        for op in (each.operation for each in register.pending)
-        if op.invocation.index < end_index and op.invocation.index not in linearized
-    ]
+    linearized = [transition.operation for transition in path.backwards()]
+    last_ok = next((op for op in linearized if op.type == "ok"), None)
+    last_op = _knossos_op(last_ok) if last_ok else None
+
+    linearized_indices = {op.invocation.index for op in linearized}
+    pending = []
+    for transition in register.pending:
+        index = transition.operation.invocation.index
+        if index < end_index and index not in linearized_indices:
+            pending.append(_knossos_op(transition.operation))
+
     model = TaggedMap("knossos.model.CASRegister", keyed({"value": register.values[path.state]}))
-    return keyed({"model": model, "last-op": last_ok and _knossos_op(last_ok), "pending": pending})
+    return keyed({"model": model, "last-op": last_op, "pending": pending})
 
 
 def _knossos_op(op: Operation) -> Results:
     """Returns an operation's completion, or its invocation if it is pending."""
-    is_pending = _is_pending(op)
+    event = op.invocation if _is_pending(op) else op.completion
     return keyed(
         {
             "process": op.process,
-            "type": Keyword("invoke" if is_pending else op.type),
+            "type": Keyword(event.type),
             "f": Keyword(op.f),
             "value": op.value,
-            "index": op.invocation.index if is_pending else op.end_index,
-            "time": op.start if is_pending else op.end,
+            "index": event.index,
+            "time": event.time,
         }
     )
