@@ -67,7 +67,8 @@ MAX_MESSAGES_PER_FINDING = 5
 # Keys and messages have been converted by `edn.identity`, which makes them hashable.
 Key = Any
 Message = Any
-Records = dict[Key, list[tuple[int | None, Message]]]  # (offset if known, message), by key
+Record = tuple[int | None, Message]  # the offset, if known, and the message
+Records = dict[Key, list[Record]]
 
 
 def check(ops: Sequence[Op]) -> Verdict:
@@ -75,21 +76,12 @@ def check(ops: Sequence[Op]) -> Verdict:
     history = KafkaHistory(client_events(ops))
     if garbage := _garbage_read(history):
         return Verdict.of(None, {"error": garbage}, [garbage])
-    errors = by_anomaly_type(
-        chain(
-            _offset_errors(history),
-            _aborted_reads(history),
-            _precommitted_reads(history),
-            _lost_writes(history),
-            _unseen(history),
-            _order_errors(history, "poll"),
-            _order_errors(history, "send"),
-            _cycles(history),
-        )
-    )
+
+    errors = by_anomaly_type(_errors(history))
     subscribes = any(op.f == "subscribe" for op in ops)
-    allowed = ALLOWED_ERRORS | REBALANCE_ERRORS if subscribes else ALLOWED_ERRORS
+    allowed = (ALLOWED_ERRORS | REBALANCE_ERRORS) if subscribes else ALLOWED_ERRORS
     bad = sorted(errors.keys() - allowed)
+
     entries: dict[str, Any] = {
         "bad-error-types": [Keyword(type) for type in bad],
         "error-types": [Keyword(type) for type in sorted(errors)],
@@ -98,9 +90,10 @@ def check(ops: Sequence[Op]) -> Verdict:
         entries[type] = keyed({"count": len(group), "errs": group[:MAX_ERRORS_PER_TYPE]})
     if not history.ops:
         return Verdict.of(None, entries, [reason("inconclusive", case="no-operations")])
+
     # If a message is duplicated, explain only the errors about offsets. Such a message has no
     # single position, so the other errors may be mere side effects.
-    causes = [type for type in bad if "duplicate" not in errors or type in OFFSET_ERRORS]
+    causes = sorted(OFFSET_ERRORS.intersection(bad)) if "duplicate" in errors else bad
     findings = [error for type in causes for error in errors[type] if error.code != "cycle-exists"]
     return Verdict.of(not bad, entries, findings)
 
@@ -143,7 +136,9 @@ class Log:
     def __init__(self, offsets: Offsets) -> None:
         self.offsets = offsets
         self.offset_at = sorted(offsets)  # by position
-        self.messages = [min(offsets[each], key=clojure.set_order_key) for each in self.offset_at]
+        self.messages = [
+            min(offsets[offset], key=clojure.set_order_key) for offset in self.offset_at
+        ]
         self.position = {message: position for position, message in enumerate(self.messages)}
         self.first_position: dict[Message, int] = {}
         self.last_position: dict[Message, int] = {}
@@ -161,7 +156,10 @@ class KafkaHistory:
 
     def __init__(self, ops: list[Op]) -> None:
         self.ops = ops
-        invocations = {each.completion.index: each.invocation for each in completed_operations(ops)}
+        invocations = {
+            operation.completion.index: operation.invocation
+            for operation in completed_operations(ops)
+        }
         self.events = [
             KafkaOp(op, invocations.get(op.index, op), *_parse_micro_ops(op))
             for op in ops
@@ -169,27 +167,33 @@ class KafkaHistory:
         ]
         self.completions = [event for event in self.events if event.op.type != "invoke"]
         self.oks = [event for event in self.completions if event.op.type == "ok"]
+
         self.sender = {send: event for event in self.completions for send in event.sends()}
         self.pollers: dict[tuple[Key, Message], list[KafkaOp]] = defaultdict(list)
         for event in self.completions:
             for key, message in event.polls():
                 self.pollers[key, message].append(event)
+
         self.seen: dict[Key, set[Message]] = {}  # messages returned by ok polls
         for event in self.oks:
             for key, records in event.polled.items():
                 self.seen.setdefault(key, set()).update(message for _, message in records)
+
         self.logs = self._logs()
 
     def _logs(self) -> dict[Key, Log]:
         """Builds the logs from all polls and all committed sends. Unknown keys have empty logs."""
-        logs: dict[Key, Offsets] = defaultdict(dict)
+        offsets_by_key: dict[Key, Offsets] = defaultdict(dict)
         for event in self.completions:
             sent = event.sent if self.is_committed(event) else {}
             for key, records in chain(sent.items(), event.polled.items()):
                 for offset, message in records:
                     if offset is not None:
-                        logs[key].setdefault(offset, {}).setdefault(message, event)
-        return defaultdict(lambda: Log({}), {key: Log(offsets) for key, offsets in logs.items()})
+                        witnesses = offsets_by_key[key].setdefault(offset, {})
+                        witnesses.setdefault(message, event)
+
+        logs = {key: Log(offsets) for key, offsets in offsets_by_key.items()}
+        return defaultdict(lambda: Log({}), logs)
 
     def is_committed(self, event: KafkaOp) -> bool:
         """Whether an event's sends definitely took effect."""
@@ -211,16 +215,11 @@ def _parse_micro_ops(op: Op) -> tuple[Records, Records]:
         for f, *arguments in op.value or []:
             if f == Keyword("send"):
                 key, result = arguments
-                offset, message = result if isinstance(result, list) else (None, result)
-                sent.setdefault(identity(key), []).append((offset, identity(message)))
+                sent.setdefault(identity(key), []).append(_sent_record(result))
             elif f == Keyword("poll"):
                 result = arguments[0] if arguments else None
                 for key, pairs in (result or {}).items():
-                    records = polled.setdefault(identity(key), [])
-                    for offset, message in pairs or []:
-                        if not isinstance(offset, int | None):
-                            raise ValueError
-                        records.append((offset, identity(message)))
+                    polled.setdefault(identity(key), []).extend(_polled_records(pairs))
             else:
                 raise ValueError
     except (TypeError, ValueError, AttributeError) as error:
@@ -228,7 +227,8 @@ def _parse_micro_ops(op: Op) -> tuple[Records, Records]:
             f"the {op.f} at index {op.index} must be a list like [[:send key message]] "
             f"or [[:poll {{key [[offset message]]}}]], not {show(op.value)}"
         ) from error
-    if op.type == "ok" and ([Keyword("poll")] in op.value if op.value else op.f == "poll"):
+
+    if op.type == "ok" and _lacks_poll_result(op):
         raise HistoryError(
             f"the ok {op.f} at index {op.index} has no result. Maelstrom 0.2.3 omits the results "
             "of the final polls from history.edn. Check the run's history.txt instead"
@@ -236,7 +236,42 @@ def _parse_micro_ops(op: Op) -> tuple[Records, Records]:
     return sent, polled
 
 
+def _sent_record(result: Any) -> Record:
+    """Parses the last element of a send: `[offset message]`, or only the message."""
+    if not isinstance(result, list):
+        return None, identity(result)
+    offset, message = result
+    return offset, identity(message)
+
+
+def _polled_records(pairs: Any) -> Iterator[Record]:
+    """Parses the `[offset message]` pairs that a poll returned for one key."""
+    for offset, message in pairs or []:
+        if not isinstance(offset, int | None):
+            raise ValueError
+        yield offset, identity(message)
+
+
+def _lacks_poll_result(op: Op) -> bool:
+    """Whether an event is a poll without micro-ops, or contains a bare `[:poll]`."""
+    if not op.value:
+        return op.f == "poll"
+    return [Keyword("poll")] in op.value
+
+
 # Errors
+
+
+def _errors(history: KafkaHistory) -> Iterator[Finding]:
+    """Yields the errors in the table in the module's docstring, including the allowed ones."""
+    yield from _offset_errors(history)
+    yield from _aborted_reads(history)
+    yield from _precommitted_reads(history)
+    yield from _lost_writes(history)
+    yield from _unseen(history)
+    yield from _order_errors(history, "poll")
+    yield from _order_errors(history, "send")
+    yield from _cycles(history)
 
 
 def _garbage_read(history: KafkaHistory) -> Finding | None:
@@ -269,6 +304,7 @@ def _offset_errors(history: KafkaHistory) -> Iterator[Finding]:
                 values = list(witnesses)[:2]
                 ops = [witnesses[message].op for message in values]
                 yield reason("inconsistent-offsets", *ops, keys=[key], values=values, offset=offset)
+
         for message, offsets in offsets_of.items():
             if len(offsets) > 1:
                 ops = [log.offsets[offset][message].op for offset in offsets[:2]]
@@ -297,7 +333,8 @@ def _precommitted_reads(history: KafkaHistory) -> Iterator[Finding]:
 
 def _lost_writes(history: KafkaHistory) -> Iterator[Finding]:
     for key, seen in history.seen.items():
-        log, last_polled = history.logs[key], history.last_polled_position(key)
+        log = history.logs[key]
+        last_polled = history.last_polled_position(key)
         for message, position in log.last_position.items():
             sender = history.sender.get((key, message))
             was_skipped = position <= last_polled and message not in seen
@@ -308,30 +345,42 @@ def _lost_writes(history: KafkaHistory) -> Iterator[Finding]:
 
 def _unseen(history: KafkaHistory) -> Iterator[Finding]:
     """Yields a finding for each key with acknowledged sends that no ok poll returned."""
-    unseen: dict[Key, set[Message]] = defaultdict(set)
-    for event in history.oks:
-        for key, message in event.sends():
-            if message not in history.seen.get(key, ()):
-                unseen[key].add(message)
-    # This reproduces a bug in jepsen.tests.kafka/unseen, so that the verdicts agree: if the last ok
-    # operation polls a key that no earlier ok operation used, the polled messages count as unseen.
-    if history.oks:
-        *earlier, last = history.oks
-        known_keys = {key for event in earlier for key in (*event.sent, *event.polled)}
-        unseen |= {key: history.seen[key] for key in last.polled.keys() - last.sent - known_keys}
-
+    unseen = _unseen_messages(history)
     slowest = max((event.op.time - event.invocation.time for event in history.oks), default=0)
-    for key in sorted((key for key, messages in unseen.items() if messages), key=show):
+    for key in sorted(unseen, key=show):
         messages = clojure.try_sort(unseen[key])
-        log, last_polled, first = history.logs[key], history.last_polled_position(key), messages[0]
+        first = messages[0]
         case = "unacknowledged" if first in history.seen.get(key, ()) else "unpolled"
         finding = reason("unseen", keys=[key], case=case, **_message_list(messages))
-        if 0 <= last_polled < log.first_position.get(first, -1):
+
+        log = history.logs[key]
+        last_polled = history.last_polled_position(key)
+        polls_stopped_short = 0 <= last_polled < log.first_position.get(first, -1)
+        if polls_stopped_short:
             finding = finding.with_details(
                 offsets=[log.first_offset(first), log.offset_at[last_polled]],
                 slowest=slowest if slowest > SLOW_POLL_SECONDS * SECOND else None,
             )
         yield finding
+
+
+def _unseen_messages(history: KafkaHistory) -> dict[Key, set[Message]]:
+    """Returns the messages that Jepsen counts as unseen, for each key that has any."""
+    unseen: dict[Key, set[Message]] = defaultdict(set)
+    for event in history.oks:
+        for key, message in event.sends():
+            if message not in history.seen.get(key, ()):
+                unseen[key].add(message)
+
+    # This reproduces a bug in jepsen.tests.kafka/unseen, so that the verdicts agree: if the last ok
+    # operation polls a key that no earlier ok operation used, the polled messages count as unseen.
+    if history.oks:
+        *earlier, last = history.oks
+        known_keys = {key for event in earlier for key in (*event.sent, *event.polled)}
+        new_keys = last.polled.keys() - last.sent - known_keys
+        for key in new_keys:
+            unseen[key] = history.seen[key]
+    return {key: messages for key, messages in unseen.items() if messages}
 
 
 def _order_errors(history: KafkaHistory, f: str) -> Iterator[Finding]:
@@ -340,14 +389,17 @@ def _order_errors(history: KafkaHistory, f: str) -> Iterator[Finding]:
     `f` is "poll" or "send", and selects which of the process's operations are compared.
     """
     for events, key, before, after in _consecutive_messages(history, f):
-        log, is_internal = history.logs[key], len(events) == 1
+        log = history.logs[key]
         start, end = log.position.get(before), log.position.get(after)
         if start is None or end is None or end == start + 1:
             continue
+
         is_skip = end > start
+        is_internal = len(events) == 1
         if is_skip and f == "send" and not is_internal:
             # A gap between two sends is normal: other processes may have sent in between.
             continue
+
         type = f"{f}-skip" if is_skip else f"nonmonotonic-{f}"
         yield reason(
             "skipped-messages" if is_skip else "nonmonotonic-offsets",
@@ -371,10 +423,14 @@ def _consecutive_messages(
         for key, records in event.records(f).items():
             for (_, before), (_, after) in pairwise(records):
                 yield [event], key, before, after
+
     for previous, event, key in _consecutive_events(history, f):
-        earlier, later = previous.records(f)[key], event.records(f)[key]
+        earlier = previous.records(f)[key]
+        later = event.records(f)[key]
         if earlier and later:
-            yield [previous, event], key, earlier[-1][1], later[0][1]
+            _, before = earlier[-1]
+            _, after = later[0]
+            yield [previous, event], key, before, after
 
 
 def _consecutive_events(history: KafkaHistory, f: str) -> Iterator[tuple[KafkaOp, KafkaOp, Key]]:
@@ -389,6 +445,7 @@ def _consecutive_events(history: KafkaHistory, f: str) -> Iterator[tuple[KafkaOp
         if op.f in ("assign", "subscribe") and op.type in ("ok", "info"):
             assigned = map(identity, op.value) if isinstance(op.value, list) else ()
             latest_by_process[op.process] = {key: latest[key] for key in assigned if key in latest}
+
         event = by_index.get(op.index)
         if event is None or (op.type == "fail" and f == "send"):
             continue
@@ -404,12 +461,14 @@ def _cycles(history: KafkaHistory) -> Iterator[Finding]:
 
     The graph has real-time edges, and a wr edge from each send to the polls of its message.
     """
-    graph = Graph((Operation(each.invocation, each.op) for each in history.completions), [WR])
+    operations = (Operation(event.invocation, event.op) for event in history.completions)
+    graph = Graph(operations, precedence=[WR])
     for (key, message), pollers in history.pollers.items():
         if sender := history.sender.get((key, message)):
             for poller in pollers:
                 graph.link(sender.op.index, poller.op.index, WR, Dependency(key, message))
     graph.link_realtime(event.op for event in history.events)
+
     if graph.is_empty and history.ops:
         yield reason(EMPTY_GRAPH, case="kafka")
     yield from cycle_anomalies(graph)
