@@ -76,26 +76,26 @@ def check_transactions(
         "not": frozenset(map(Keyword, weakest)),
         "also-not": frozenset(map(Keyword, stronger)),
     }
-    # An empty graph is worth reporting only if there is no real anomaly.
-    violations = [type for type in types if type != EMPTY_GRAPH]
+
     garbage_reads = [replace(finding, severity="reason") for finding in inference.garbage_reads]
-    reported = violations if violations or (garbage_reads and empty_graph_is_invalid) else types
-    reasons = [replace(anomalies[type][0], count=len(anomalies[type])) for type in reported]
-    reasons.sort(key=lambda finding: len(finding.events))
+    violations = [type for type in types if type != EMPTY_GRAPH]
+    # An empty graph is worth reporting only if there is no real anomaly.
     if violations:
-        satisfied = _strongest_satisfied(anomalies, models)
-        summary = reason("model-violated", models=[*models], types=violations, satisfied=satisfied)
-        reasons.insert(0, summary)
-    elif not empty_graph_is_invalid:
-        return Verdict.of(None, {**entries, "error": reasons[0]}, [*reasons, *warnings])
-    return Verdict.of(False, entries, [*garbage_reads, *reasons, *warnings], _files(examples))
+        reasons = [*garbage_reads, *_explain_violations(violations, anomalies, models)]
+    elif empty_graph_is_invalid:
+        reasons = garbage_reads or anomalies[EMPTY_GRAPH]
+    else:
+        empty_graph = anomalies[EMPTY_GRAPH][0]
+        return Verdict.of(None, {**entries, "error": empty_graph}, [empty_graph, *warnings])
+    return Verdict.of(False, entries, [*reasons, *warnings], _files(examples))
 
 
 def by_anomaly_type(findings: Iterable[Finding]) -> Anomalies:
     """Groups findings by their "type" detail, or by their code if they have none."""
     anomalies: Anomalies = {}
     for finding in findings:
-        anomalies.setdefault(finding.details.get("type", finding.code), []).append(finding)
+        type = finding.details.get("type", finding.code)
+        anomalies.setdefault(type, []).append(finding)
     return anomalies
 
 
@@ -108,6 +108,7 @@ def _all_anomalies(
         graph.link_realtime(ops)
     elif any(type.endswith("-process") for type in forbidden):
         graph.link_processes()
+
     findings = [*inference.anomalies, *cycle_anomalies(graph)]
     if graph.is_empty:
         oks = sum(op.type == "ok" for op in ops)
@@ -126,7 +127,20 @@ def _without_redundant(types: set[str]) -> list[str]:
     X-cycle-exists is redundant if a more specific anomaly already violates model X.
     """
     specific = {type for type in types if not type.endswith("-cycle-exists")}
-    return sorted(types - set(map(cycle_exists_type, violated_models(specific))))
+    redundant = {cycle_exists_type(model) for model in violated_models(specific)}
+    return sorted(types - redundant)
+
+
+def _explain_violations(
+    types: list[str], anomalies: Anomalies, models: Sequence[str]
+) -> list[Finding]:
+    """Returns a summary, and then one example of each anomaly type, with the shortest first."""
+    satisfied = _strongest_satisfied(anomalies, models)
+    summary = reason("model-violated", models=[*models], types=types, satisfied=satisfied)
+
+    examples = [replace(anomalies[type][0], count=len(anomalies[type])) for type in types]
+    examples.sort(key=lambda finding: len(finding.events))
+    return [summary, *examples]
 
 
 def _strongest_satisfied(anomalies: Anomalies, models: Sequence[str]) -> list[str]:
@@ -138,7 +152,8 @@ def _strongest_satisfied(anomalies: Anomalies, models: Sequence[str]) -> list[st
     """
     missing_edges = PROCESS if _needs_realtime(forbidden_anomalies(models)) else 0
     tested = {model for model, edges in CYCLE_EDGES.items() if not edges & missing_edges}
-    satisfied = (tested & weaker_than(map(model_name, models))) - violated_models(anomalies)
+    weaker = weaker_than(map(model_name, models))
+    satisfied = (tested & weaker) - violated_models(anomalies)
     strongest = satisfied - weaker_than(satisfied)
     return [model for model in CYCLE_EDGES if model in strongest]
 
@@ -146,12 +161,12 @@ def _strongest_satisfied(anomalies: Anomalies, models: Sequence[str]) -> list[st
 def _files(examples: Anomalies) -> dict[str, Any]:
     """Returns the data for Elle's files: a text file per anomaly type, and a diagram per cycle."""
     texts = {f"elle/{type}.txt": group for type, group in examples.items() if type != EMPTY_GRAPH}
-    return texts | {
-        f"elle/{type}/{number}.svg": finding
-        for type, group in examples.items()
-        for number, finding in enumerate(group)
-        if finding.code == "dependency-cycle"
-    }
+    diagrams = {}
+    for type, group in examples.items():
+        for number, finding in enumerate(group):
+            if finding.code == "dependency-cycle":
+                diagrams[f"elle/{type}/{number}.svg"] = finding
+    return texts | diagrams
 
 
 def _warnings(
@@ -178,6 +193,8 @@ def _changed_replies(ops: Sequence[Op]) -> Iterator[Finding]:
 
 def _without_read_values(op: Op) -> Any:
     mops = op.value if isinstance(op.value, list) else [op.value]
-    return identity(
-        [mop[:2] if isinstance(mop, list) and mop[:1] == [Keyword("r")] else mop for mop in mops]
-    )
+    stripped = []
+    for mop in mops:
+        is_read = isinstance(mop, list) and mop[:1] == [Keyword("r")]
+        stripped.append(mop[:2] if is_read else mop)
+    return identity(stripped)

@@ -128,13 +128,16 @@ def model_name(name: str) -> str:
 def weaker_than(models: Iterable[str]) -> set[str]:
     """Returns the models that any of `models` implies, directly or indirectly."""
     direct = {weaker for model in models for weaker in MODELS[model].implies.split()}
-    return direct | weaker_than(direct) if direct else set()
+    if not direct:
+        return set()
+    return direct | weaker_than(direct)
 
 
 def forbidden_anomalies(models: Iterable[str]) -> set[str]:
     """Returns the anomalies that any of `models` forbids. Accepts aliases."""
     names = set(map(model_name, models))
-    return {type for name in names | weaker_than(names) for type in MODELS[name].forbids.split()}
+    implied = names | weaker_than(names)
+    return {type for name in implied for type in MODELS[name].forbids.split()}
 
 
 WEAKER_MODELS = {model: weaker_than([model]) for model in MODELS}

@@ -152,6 +152,7 @@ def cycle_anomalies(graph: Graph) -> Iterator[Finding]:
                     edges=[name for label, name in LABEL_NAMES.items() if mask & label],
                     allows_rw=_allows_rw(model),
                 )
+
         # Prefer a G-single cycle that needs no process or real-time edges.
         g_single = _g_single_cycle(component, WW | WR) or _g_single_cycle(component, ~RW)
         distinct = {frozenset(cycle): cycle for cycle in [*by_model.values(), g_single] if cycle}
@@ -165,15 +166,24 @@ def _cycle_finding(graph: Graph, cycle: Sequence[int]) -> Finding:
     Entry i of the finding's "edges" leads from transaction i to the next transaction in the cycle.
     Each entry holds the label's name, followed by the fields of the edge's `Dependency`, if any.
     """
-    edges = [(*ends, graph.label(*ends)) for ends in pairwise([*cycle, cycle[0]])]
-    dependencies = [graph.dependencies[edge] for edge in edges if edge in graph.dependencies]
+    labels, edges, keys, values = [], [], [], []
+    for source, target in pairwise([*cycle, cycle[0]]):
+        label = graph.label(source, target)
+        labels.append(label)
+        if dependency := graph.dependencies.get((source, target, label)):
+            edges.append([LABEL_NAMES[label], *dependency])
+            keys.append(dependency.key)
+            values += [dependency.version, dependency.next_version]
+        else:
+            edges.append([LABEL_NAMES[label]])
+
     return reason(
         "dependency-cycle",
         *(graph.transactions[vertex].completion for vertex in cycle),
-        keys=[each.key for each in dependencies],
-        values=[value for each in dependencies for value in (each.version, each.next_version)],
-        type=_cycle_type([label for _, _, label in edges]),
-        edges=[[LABEL_NAMES[edge[2]], *graph.dependencies.get(edge, ())] for edge in edges],
+        keys=keys,
+        values=values,
+        type=_cycle_type(labels),
+        edges=edges,
     )
 
 
@@ -181,7 +191,8 @@ def _cycle_type(labels: Sequence[int]) -> str:
     if labels.count(RW) == 1:
         base = "G-single-item"
     elif RW in labels:
-        base = "G2-item" if (RW, RW) in pairwise([*labels, labels[0]]) else "G-nonadjacent-item"
+        has_adjacent_rw = (RW, RW) in pairwise([*labels, labels[0]])
+        base = "G2-item" if has_adjacent_rw else "G-nonadjacent-item"
     else:
         base = "G1c" if WR in labels else "G0"
     if REALTIME in labels:
@@ -209,7 +220,8 @@ def _allows_rw(model: str) -> bool:
 
 def _violating_cycle(edges: Edges, model: str) -> list[int]:
     """Returns a short cycle that violates the model; [] if there is none."""
-    mask, allows_rw = CYCLE_EDGES[model], _allows_rw(model)
+    mask = CYCLE_EDGES[model]
+    allows_rw = _allows_rw(model)
 
     def successors(node: tuple[int, bool]) -> Iterator[tuple[int, bool]]:
         vertex, may_take_rw = node
@@ -242,6 +254,7 @@ def _g_single_cycle(edges: Edges, mask: int) -> list[int]:
             for target in successors(vertex):
                 reached |= reachable.get(target, 0)
         reachable |= dict.fromkeys(component, reached)
+
     for source, targets in edges.items():
         for target, labels in targets.items():
             if labels & RW and reachable[target] & bit[source]:

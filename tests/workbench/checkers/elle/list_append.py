@@ -54,17 +54,21 @@ def _infer(ops: Sequence[Op]) -> Inference | Finding:
     history = TxnHistory(ops, "append")
     _verify_unique_appends(history)
     reads = _distinct_reads(history)
+    # A key's version order is its longest read, without repeated elements.
     orders = {key: list(dict.fromkeys(lists[-1])) for key, lists in reads.items()}
     if garbage := _garbage_read(history, orders):
         return garbage
-    anomalies = [
-        *common_anomalies(history),
-        *(finding for txn in history.oks for finding in (*_internal(txn), *_future_read(txn))),
-        *_duplicate_elements(history),
-        *_incompatible_orders(reads),
-        *_dirty_updates(history, orders),
-    ]
-    return Inference(_versions(history, orders).graph(history, (WW, WR, RW)), anomalies)
+
+    anomalies = common_anomalies(history)
+    for txn in history.oks:
+        anomalies += _internal(txn)
+        anomalies += _future_read(txn)
+    anomalies += _duplicate_elements(history)
+    anomalies += _incompatible_orders(reads)
+    anomalies += _dirty_updates(history, orders)
+
+    graph = _versions(history, orders).graph(history, precedence=(WW, WR, RW))
+    return Inference(graph, anomalies)
 
 
 def _verify_unique_appends(history: TxnHistory) -> None:
@@ -96,12 +100,14 @@ def _distinct_reads(history: TxnHistory) -> dict[Key, list[Elements]]:
                 appends[mop.key].append(mop.value)
             elif mop.value:
                 distinct[mop.key][mop.value] = None
+
     reads = {key: [tuple(elements)] for key, elements in appends.items() if len(elements) == 1}
     for key, lists in distinct.items():
         # Two different reads of the same length contradict each other. To pick the same read as
         # Elle, break the tie by hash order.
         has_ties = len(set(map(len, lists))) < len(lists)
-        reads[key] = sorted(clojure.in_bifurcan_order(lists) if has_ties else lists, key=len)
+        in_tie_order = clojure.in_bifurcan_order(lists) if has_ties else list(lists)
+        reads[key] = sorted(in_tie_order, key=len)
     return reads
 
 
@@ -125,6 +131,7 @@ def _versions(history: TxnHistory, orders: VersionOrders) -> Versions:
     for key, order in orders.items():
         for before, after in pairwise([None, *order]):
             versions.order(key, before, after)
+
     observed = {(key, element) for key, order in orders.items() for element in order}
     for txn in history.possible:
         for mop in txn.mops:
@@ -135,7 +142,8 @@ def _versions(history: TxnHistory, orders: VersionOrders) -> Versions:
                     versions.order(mop.key, last_observed, mop.value)
                     versions.unread.add((mop.key, mop.value))
             elif mop.value or txn.is_ok:
-                versions.readers[mop.key, mop.value[-1] if mop.value else None].append(txn)
+                last_element = mop.value[-1] if mop.value else None
+                versions.readers[mop.key, last_element].append(txn)
     return versions
 
 
@@ -156,11 +164,16 @@ def _internal(txn: Txn) -> Iterator[Finding]:
         if not mop.is_read:
             known[mop.key] = (*(expected or ()), mop.value)
             continue
+
         if expected is not None:
-            is_whole = mop.key in keys_read
-            observed = mop.value if is_whole else (mop.value or ())[-len(expected) :]
+            if mop.key in keys_read:
+                observed = mop.value
+                pattern = [*expected]
+            else:
+                elements = mop.value or ()
+                observed = elements[-len(expected) :]
+                pattern = [Symbol("..."), *expected]
             if observed != expected:
-                pattern = [*expected] if is_whole else [Symbol("..."), *expected]
                 yield reason("internal", txn.op, keys=[mop.key], values=[mop.value, pattern])
                 return
         known[mop.key] = mop.value

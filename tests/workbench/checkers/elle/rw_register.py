@@ -58,20 +58,20 @@ def check(ops: Sequence[Op], models: Sequence[str]) -> Verdict:
 
 def _infer(ops: Sequence[Op]) -> Inference:
     history = TxnHistory(ops, "w")
-    key_by_type = {type(mop.key): mop.key for txn in history.events for mop in txn.mops}
-    if len(key_by_type) > 1:
-        examples = " and ".join(map(show, key_by_type.values()))
-        raise HistoryError(f"keys must all have the same type, but the history has {examples}")
-    versions, updates = _versions(history), list(_updates(history))
+    _verify_key_types(history)
+
+    versions = _versions(history)
+    updates = list(_updates(history))
     cyclic = list(_cyclic_versions(updates))
     # Order versions by assuming that writes follow reads. If that gives a cycle for any key, Elle
     # drops the assumption for all keys, and so do we.
     if not cyclic:
         for update in updates:
             versions.order(*update)
+
     internal = (finding for txn in history.oks for finding in _internal(txn))
     return Inference(
-        versions.graph(history, (WR, WW, RW), wr_loops=True),
+        versions.graph(history, precedence=(WR, WW, RW), wr_loops=True),
         anomalies=[*common_anomalies(history), *internal, *cyclic],
         warnings=[*_always_nil(history), *_non_repeatable_read(history)],
         garbage_reads=list(_garbage_reads(history)),
@@ -79,12 +79,22 @@ def _infer(ops: Sequence[Op]) -> Inference:
     )
 
 
+def _verify_key_types(history: TxnHistory) -> None:
+    """Raises HistoryError unless all keys have the same type."""
+    key_by_type = {type(mop.key): mop.key for txn in history.events for mop in txn.mops}
+    if len(key_by_type) > 1:
+        examples = " and ".join(map(show, key_by_type.values()))
+        raise HistoryError(f"keys must all have the same type, but the history has {examples}")
+
+
 def _external_reads(txn: Txn) -> dict[Key, Value]:
     """Returns the values that a transaction read before writing the key (jepsen.txn/ext-reads)."""
+    if not txn.is_ok:
+        return {}
     first: dict[Key, MicroOp] = {}
     for mop in txn.mops:
         first.setdefault(mop.key, mop)
-    return {key: mop.value for key, mop in first.items() if mop.is_read and txn.is_ok}
+    return {key: mop.value for key, mop in first.items() if mop.is_read}
 
 
 def _external_writes(txn: Txn) -> dict[Key, Value]:
@@ -102,11 +112,13 @@ def _versions(history: TxnHistory) -> Versions:
         for key, value in (*_external_writes(txn).items(), *_external_reads(txn).items()):
             if value is not None:
                 versions.order(key, None, value)
+
     for txn in history.oks:
         for version in _external_writes(txn).items():
             versions.writers[version].append(txn)
         for version in _external_reads(txn).items():
             versions.readers[version].append(txn)
+
     for (key, value), writers in versions.writers.items():
         if len(writers) > 1 and (key, value) in versions.readers:
             raise HistoryError(
@@ -156,6 +168,7 @@ def _garbage_reads(history: TxnHistory) -> Iterator[Finding]:
     for txn in history.events:
         for mop in txn.writes:
             writers[mop.key, mop.value].add(txn.invocation.index)
+
     for txn in history.oks:
         for key, value in _external_reads(txn).items():
             other_writers = writers.get((key, value), set()) - {txn.invocation.index}
@@ -184,18 +197,22 @@ def _stale_reads(history: TxnHistory) -> Iterator[Finding]:
         for key, value in _external_writes(txn).items():
             writers[key].append(txn)
             sources[key, value] = txn
+
     # newest[key][i] is the most recently invoked of the first i + 1 writers of `key` to complete.
     invoked_later = partial(max, key=lambda txn: txn.invocation.index)
     newest = {key: list(accumulate(txns, invoked_later)) for key, txns in writers.items()}
+
     for txn in history.oks:
         for key, value in _external_reads(txn).items():
             source = sources.get((key, value))
-            completed = bisect(writers[key], txn.invocation.index, key=lambda each: each.op.index)
-            if source and completed:
-                overwriter = newest[key][completed - 1]
-                if overwriter.invocation.index > source.op.index:
-                    values = value, _external_writes(overwriter)[key]
-                    yield warning("stale-read", txn.op, overwriter.op, keys=[key], values=values)
+            start = txn.invocation.index
+            completed_count = bisect(writers[key], start, key=lambda writer: writer.op.index)
+            if source is None or completed_count == 0:
+                continue
+            overwriter = newest[key][completed_count - 1]
+            if overwriter.invocation.index > source.op.index:
+                values = value, _external_writes(overwriter)[key]
+                yield warning("stale-read", txn.op, overwriter.op, keys=[key], values=values)
 
 
 def _always_nil(history: TxnHistory) -> Iterator[Finding]:
@@ -206,10 +223,14 @@ def _always_nil(history: TxnHistory) -> Iterator[Finding]:
         reads = _external_reads(txn)
         if any(value is not None for value in reads.values()):
             return
-        if txn.invocation is not txn.op:
-            start = txn.invocation.index
-            reads_after_write += sum(first_writes.get(key, start) < start for key in reads)
+
+        has_invocation = txn.invocation is not txn.op
+        if has_invocation:
+            for key in reads:
+                if key in first_writes and first_writes[key] < txn.invocation.index:
+                    reads_after_write += 1
         for key in _external_writes(txn):
             first_writes.setdefault(key, txn.op.index)
+
     if reads_after_write:
         yield warning("always-nil", count=reads_after_write)

@@ -75,9 +75,11 @@ class TxnHistory:
         self.events: list[Txn] = []  # all invocations and completions
         self.possible: list[Txn] = []  # ok or info; a missing completion counts as info
         self.failed: list[Txn] = []
+
         events = client_events(ops)
         invocations = {
-            each.completion.index: each.invocation for each in completed_operations(events)
+            operation.completion.index: operation.invocation
+            for operation in completed_operations(events)
         }
         completed = {invocation.index for invocation in invocations.values()}
         for op in events:
@@ -85,7 +87,9 @@ class TxnHistory:
             # In a Jepsen log, a failed completion may have an error as its value. If so, take the
             # micro-ops from the invocation.
             lacks_value = op.type in ("fail", "info") and not isinstance(op.value, list)
-            txn = Txn(op, invocation, tuple(_parse(invocation if lacks_value else op, write_f)))
+            mops = _parse(invocation if lacks_value else op, write_f)
+            txn = Txn(op, invocation, tuple(mops))
+
             self.events.append(txn)
             if op.type == "fail":
                 self.failed.append(txn)
@@ -103,18 +107,27 @@ def _parse(op: Op, write_f: str) -> Iterator[MicroOp]:
     if not isinstance(op.value, list):
         raise HistoryError(f"the value at index {op.index} is not a transaction: {show(op.value)}")
     for form in op.value:
-        f = str(getattr(form[0], "name", form[0])) if isinstance(form, list) and form else ""
+        f = _micro_op_name(form)
         if f not in ("r", write_f) or len(form) != 3:
             raise HistoryError(
                 f"the transaction at index {op.index} contains {show(form)}; expected "
                 f"[:r key value] or [:{write_f} key value]"
             )
+
         _, key, value = form
         is_list = f == "r" and write_f == "append" and value is not None
         if is_list and not isinstance(value, list):
             raise HistoryError(f"the read {show(form)} at index {op.index} must return a list")
         value = tuple(map(identity, value)) if is_list else identity(value)
         yield MicroOp(f == "r", identity(key), value)
+
+
+def _micro_op_name(form: Any) -> str:
+    """Returns "r" for `[:r ...]` or `["r" ...]`, and so on; "" unless given a non-empty list."""
+    if not isinstance(form, list) or not form:
+        return ""
+    f = form[0]
+    return str(getattr(f, "name", f))
 
 
 def writer_index(txns: Iterable[Txn]) -> dict[tuple[Key, Value], Txn]:
@@ -146,16 +159,18 @@ class Versions:
 
         With `wr_loops`, a transaction that reads its own later write gets an edge to itself.
         """
-        graph = Graph((Operation(txn.invocation, txn.op) for txn in history.possible), precedence)
+        operations = (Operation(txn.invocation, txn.op) for txn in history.possible)
+        graph = Graph(operations, precedence)
+
         for (key, value), readers in self.readers.items():
+            dependency = Dependency(key, value)
             for writer in self.writers.get((key, value), ()):
                 for reader in readers:
-                    graph.link(
-                        writer.op.index, reader.op.index, WR, Dependency(key, value), wr_loops
-                    )
+                    graph.link(writer.op.index, reader.op.index, WR, dependency, wr_loops)
+
         for (key, value), successors in self._successors.items():
             for after in successors:
-                dependency = Dependency(key, value, after, (key, after) in self.unread)
+                dependency = Dependency(key, value, after, is_unread=(key, after) in self.unread)
                 for writer in self.writers.get((key, after), ()):
                     for earlier in self.writers.get((key, value), ()):
                         graph.link(earlier.op.index, writer.op.index, WW, dependency)
@@ -188,6 +203,7 @@ def _intermediate_reads(history: TxnHistory) -> Iterator[Finding]:
             if mop.key in latest:
                 intermediate[mop.key, latest[mop.key]] = txn
             latest[mop.key] = mop.value
+
     for txn, mop in history.ok_reads():
         value = mop.values_read[-1] if mop.values_read else None
         writer = intermediate.get((mop.key, value))
@@ -207,6 +223,7 @@ def _lost_updates(history: TxnHistory) -> Iterator[Finding]:
             elif mop.key in first_reads and mop.key not in updated:
                 updated.add(mop.key)
                 updaters[mop.key, first_reads[mop.key]].append(txn)
+
     for (key, value), txns in updaters.items():
         if len(txns) > 1:
             yield reason("lost-update", *(txn.op for txn in txns), keys=[key], values=[value])
