@@ -31,7 +31,8 @@ def _compare(left: Any, right: Any) -> int:
             return len(left) - len(right)
         return next((order for order in map(_compare, left, right) if order), 0)
     types = {type(left), type(right)}
-    if not (types <= {int, float} or types in ({str}, {bool})):
+    are_comparable = types <= {int, float} or types in ({str}, {bool})
+    if not are_comparable:
         raise TypeError(left, right)
     return int(left > right) - int(left < right)
 
@@ -78,7 +79,7 @@ def in_bifurcan_order(lists: Collection[tuple[Any, ...]]) -> list[tuple[Any, ...
 
 @lru_cache(maxsize=100_000)
 def _trie_path(code: int) -> tuple[int, ...]:
-    return tuple(code >> shift & 31 for shift in range(0, 32, 5))
+    return tuple((code >> shift) & 31 for shift in range(0, 32, 5))
 
 
 def _list_hash(value: tuple[Any, ...]) -> int:
@@ -86,12 +87,12 @@ def _list_hash(value: tuple[Any, ...]) -> int:
     code = 1
     for element in value:
         number = element if isinstance(element, int) else 0
-        code = (31 * code + (number ^ number >> 32)) & MASK_32
+        code = (31 * code + (number ^ (number >> 32))) & MASK_32
     # Java folds a long into 32 bits by XORing its halves, which inverts a negative number's bits.
     if code >> 31:
         code ^= MASK_32
-    code ^= code >> 20 ^ code >> 12
-    return code ^ code >> 7 ^ code >> 4
+    code ^= (code >> 20) ^ (code >> 12)
+    return code ^ (code >> 7) ^ (code >> 4)
 
 
 @lru_cache(maxsize=100_000)
@@ -100,13 +101,17 @@ def _murmur3(number: int) -> int:
     if not number:
         return 0
     code = 0
-    for word in (number & MASK_32, number >> 32 & MASK_32):
-        word = _rotate_left(word * 0xCC9E2D51 & MASK_32, 15) * 0x1B873593 & MASK_32
+    for word in (number & MASK_32, (number >> 32) & MASK_32):
+        word = (word * 0xCC9E2D51) & MASK_32
+        word = (_rotate_left(word, 15) * 0x1B873593) & MASK_32
         code = (_rotate_left(code ^ word, 13) * 5 + 0xE6546B64) & MASK_32
+
     code ^= 8  # the input length in bytes
-    code = (code ^ code >> 16) * 0x85EBCA6B & MASK_32
-    code = (code ^ code >> 13) * 0xC2B2AE35 & MASK_32
-    return code ^ code >> 16
+    code ^= code >> 16
+    code = (code * 0x85EBCA6B) & MASK_32
+    code ^= code >> 13
+    code = (code * 0xC2B2AE35) & MASK_32
+    return code ^ (code >> 16)
 
 
 def _rotate_left(word: int, bits: int) -> int:

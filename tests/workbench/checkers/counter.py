@@ -36,10 +36,11 @@ Range = tuple[int, int]  # inclusive
 
 def check(ops: Sequence[Op]) -> Verdict:
     """Checks a counter history. Raises HistoryError if a delta is not an integer."""
-    definite_sum = sum(_delta(op) for op in ops if (op.f, op.type) == ("add", "ok"))
-    possible = [_delta(op) for op in ops if (op.f, op.type) == ("add", "info")]
+    definite_sum = sum(_deltas(ops, "ok"))
+    possible = _deltas(ops, "info")
     final_reads = [op for op in ops if op.extra("final?") and op.type == "ok"]
     values = [op.value for op in final_reads]
+
     acceptable = _acceptable_ranges(definite_sum, possible)
     if acceptable is None:
         entries = {"errors": None, "final-reads": values, "acceptable": None}
@@ -54,8 +55,10 @@ def check(ops: Sequence[Op]) -> Verdict:
     }
     out_of_bounds = list(_out_of_bounds_reads(ops))
     if not final_reads:
-        findings = out_of_bounds or [reason("inconclusive", case="no-final-read")]
-        return Verdict.of(False if out_of_bounds else None, entries, findings)
+        if out_of_bounds:
+            return Verdict.of(False, entries, out_of_bounds)
+        return Verdict.of(None, entries, [reason("inconclusive", case="no-final-read")])
+
     findings = [
         reason("wrong-final-count", op, values=[op.value, definite_sum], has_unknown=bool(possible))
         for op in errors
@@ -69,16 +72,22 @@ def _acceptable_ranges(definite_sum: int, possible: list[int]) -> list[Range] | 
     ranges = [(definite_sum, definite_sum)]
     for delta in possible:
         shifted = [(low + delta, high + delta) for low, high in ranges]
-        merged: list[Range] = []
-        for low, high in sorted(ranges + shifted):
-            if merged and low <= merged[-1][1] + 1:
-                merged[-1] = merged[-1][0], max(merged[-1][1], high)
-            else:
-                merged.append((low, high))
-        ranges = merged
+        ranges = _merge_ranges(ranges + shifted)
         if len(ranges) > MAX_RANGES:
             return None
     return ranges
+
+
+def _merge_ranges(ranges: list[Range]) -> list[Range]:
+    """Sorts ranges, and joins those that overlap or are adjacent."""
+    merged: list[Range] = []
+    for low, high in sorted(ranges):
+        if merged and low <= merged[-1][1] + 1:
+            previous_low, previous_high = merged[-1]
+            merged[-1] = previous_low, max(previous_high, high)
+        else:
+            merged.append((low, high))
+    return merged
 
 
 def _out_of_bounds_reads(ops: Sequence[Op]) -> Iterator[Finding]:
@@ -87,13 +96,20 @@ def _out_of_bounds_reads(ops: Sequence[Op]) -> Iterator[Finding]:
     low = high = 0
     for op in events:
         if (op.f, op.type) == ("add", "invoke") and op.index not in failed:
-            low, high = low + min(_delta(op), 0), high + max(_delta(op), 0)
+            delta = _delta(op)
+            low += min(delta, 0)
+            high += max(delta, 0)
         elif (op.f, op.type) == ("read", "ok") and not _is_within(op.value, [(low, high)]):
             yield reason("impossible-count", op, values=[op.value, low, high])
 
 
 def _is_within(value: Any, ranges: Sequence[Range]) -> bool:
     return type(value) is int and any(low <= value <= high for low, high in ranges)
+
+
+def _deltas(ops: Sequence[Op], outcome: str) -> list[int]:
+    """Returns the deltas of the adds that completed with this outcome."""
+    return [_delta(op) for op in ops if (op.f, op.type) == ("add", outcome)]
 
 
 def _delta(op: Op) -> int:

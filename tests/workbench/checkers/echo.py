@@ -19,16 +19,21 @@ def check(ops: Sequence[Op]) -> Verdict:
     errors, findings = [], []
     for operation in operations:
         completion = operation.completion
-        sent, received = operation.invocation.value, _payload(completion)
+        sent = operation.invocation.value
+        received = _payload(completion)
         if completion.type == "fail":
             errors.append(["Expected a message with :echo", sent, "But received", completion.error])
         elif completion.type == "ok" and received != sent:
             errors.append(["Expected a message with :echo", sent, "But received", completion.value])
             findings.append(reason("echo-mismatch", completion, values=[sent, received]))
+
     if findings:
-        is_swapped = findings[0].values[1] in [each.invocation.value for each in operations]
-        findings[0] = findings[0].with_details(is_swapped=is_swapped)
-    failures = sum(each.type == "fail" for each in operations)
+        # The first wrong reply may carry the payload of another request.
+        _, received = findings[0].values
+        payloads = [operation.invocation.value for operation in operations]
+        findings[0] = findings[0].with_details(is_swapped=received in payloads)
+
+    failures = sum(operation.type == "fail" for operation in operations)
     # If every request failed, the "never-ok" finding already reports that.
     if 0 < failures < len(operations):
         findings.append(reason("echo-failed", failures=failures, total=len(operations)))

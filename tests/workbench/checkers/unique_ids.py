@@ -26,6 +26,7 @@ def check(ops: Sequence[Op]) -> Verdict:
     for op in acknowledged:
         by_id[identity(op.value)].append(op)
     duplicated = [group for group in by_id.values() if len(group) > 1]
+
     valid: bool | None = not duplicated
     findings = [reason("duplicate-id", *group[:2], values=[group[0].value]) for group in duplicated]
     try:
@@ -33,6 +34,7 @@ def check(ops: Sequence[Op]) -> Verdict:
     except TypeError as error:
         valid, id_range = None, None
         findings.insert(0, reason("unordered-ids", values=error.args))
+
     worst = sorted(duplicated, key=len, reverse=True)[:MAX_DUPLICATES_LISTED]
     worst = clojure.try_sort(worst, key=lambda group: group[0].value)
     entries = {
@@ -47,4 +49,6 @@ def check(ops: Sequence[Op]) -> Verdict:
 
 def _range(ids: list[Any]) -> list[Any]:
     """Returns the lowest and the highest ID. Raises TypeError if two IDs are incomparable."""
-    return [extreme(ids, key=clojure.sort_key, default=None) for extreme in (min, max)]
+    lowest = min(ids, key=clojure.sort_key, default=None)
+    highest = max(ids, key=clojure.sort_key, default=None)
+    return [lowest, highest]
