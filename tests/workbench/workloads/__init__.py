@@ -98,7 +98,8 @@ def description(name: str) -> str:
 
 def expected_reply(request: Body, name: str = "") -> str:
     """Returns an example reply to `request` as JSON, taken from the named workload's help text."""
-    type, text = f"{request['type']}_ok", description(name) if name else ""
+    type = f"{request['type']}_ok"
+    text = description(name) if name else ""
     example = re.search(rf'^ +{{"type": "{re.escape(type)}"(, .*)}}$', text, re.MULTILINE)
     fields = example[1] if example else ""
     return f'{{"type": "{type}"{fields}, "in_reply_to": {request["msg_id"]}}}'
@@ -115,6 +116,7 @@ def check_history(
     kinds = dict.fromkeys(op.f for op in client_events(ops))
     if unsupported := ", ".join(f for f in kinds if not workload.supports(f)):
         raise HistoryError(f"the workload {name} has no operation {unsupported}")
+
     completions = [operation.completion for operation in completed_operations(ops)]
     lacks_final_reads = stopped_early and workload.final_operation is not None
     return qualify(workload.check(ops), completions, lacks_final_reads)

@@ -41,11 +41,12 @@ class Broadcast(SetWorkload):
     reads = frozenset({"read"})
 
     async def set_up(self, client: Client, node_ids: Sequence[str]) -> None:
-        neighbours, count = TOPOLOGIES[self.settings.topology], len(node_ids)
-        topology = {
-            node: [node_ids[other] for other in neighbours(index, count) if 0 <= other < count]
-            for index, node in enumerate(node_ids)
-        }
+        neighbours = TOPOLOGIES[self.settings.topology]
+        count = len(node_ids)
+        topology = {}
+        for index, node in enumerate(node_ids):
+            in_range = [other for other in neighbours(index, count) if 0 <= other < count]
+            topology[node] = [node_ids[other] for other in in_range]
         if self.settings.topology == "line" and count == 1:
             topology = {}  # as in Maelstrom
         await client.call("topology", {"topology": topology})
@@ -56,7 +57,8 @@ class Broadcast(SetWorkload):
         return message
 
     async def read(self, client: Client, value: None) -> list[Any] | None:
-        return expect_list(await client.call("read", {}, "messages"), "messages")
+        reply = await client.call("read", {}, "messages")
+        return expect_list(reply, "messages")
 
 
 # A topology maps a node's index and the node count to the indices of its neighbours, in Maelstrom's
@@ -69,13 +71,15 @@ def _line(index: int, count: int) -> list[int]:
 
 def _grid(index: int, count: int) -> list[int]:
     side = math.ceil(math.sqrt(count))
-    right = [index + 1] if index % side < side - 1 else []
-    left = [index - 1] if index % side > 0 else []
+    column = index % side
+    right = [index + 1] if column < side - 1 else []
+    left = [index - 1] if column > 0 else []
     return [index + side, index - side, *right, *left]
 
 
 def _tree(index: int, count: int, fanout: int) -> list[int]:
-    parent, first_child = (index - 1) // fanout, fanout * index + 1
+    parent = (index - 1) // fanout
+    first_child = fanout * index + 1
     return [parent, *range(first_child, first_child + fanout)]
 
 

@@ -27,13 +27,14 @@ class Echo(Workload):
     def next_invocation(
         self, free: Sequence[Worker], workers: Sequence[Worker], now: float
     ) -> Invocation:
-        return Invocation(
-            self.random.choice(free), "echo", f"Please echo {self.random.randrange(128)}"
-        )
+        worker = self.random.choice(free)
+        payload = f"Please echo {self.random.randrange(128)}"
+        return Invocation(worker, "echo", payload)
 
     async def echo(self, client: Client, payload: str) -> Any:
         """Returns the whole reply, because that is what Maelstrom records in the history."""
-        return edn.keyed(await client.call("echo", {"echo": payload}, "echo"))
+        reply = await client.call("echo", {"echo": payload}, "echo")
+        return edn.keyed(reply)
 
     def check(self, history: Sequence[Op]) -> Verdict:
         return echo.check(history)

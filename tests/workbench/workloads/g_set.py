@@ -45,8 +45,9 @@ class SetWorkload(Workload):
 
     def generate_op(self) -> tuple[str, int | None]:
         if self.random.random() < 0.5:
+            element = self._element_count
             self._element_count += 1
-            return self.add_f, self._element_count - 1
+            return self.add_f, element
         return "read", None
 
     async def finish(self, threads: Sequence[Perform]) -> None:
@@ -63,10 +64,15 @@ class SetWorkload(Workload):
             for read, perform in zip(reads, threads, strict=True)
             if read.type == "ok"
         ]
+        if not results:
+            return
+
         sets = [elements for elements, _ in results]
         complete = self.acknowledged.union(*sets)
-        if sets and sets[-1] == complete and any(elements != complete for elements in sets):
-            for _, perform in sorted(results, key=lambda result: -len(result[0])):
+        is_loss_hidden = sets[-1] == complete and any(elements != complete for elements in sets)
+        if is_loss_hidden:
+            largest_first = sorted(results, key=lambda result: len(result[0]), reverse=True)
+            for _, perform in largest_first:
                 await perform("read", None, FINAL)
 
     def _added_elements(self, read: Op) -> set[int]:
@@ -89,4 +95,5 @@ class GSet(SetWorkload):
         return element
 
     async def read(self, client: Client, value: None) -> list[Any] | None:
-        return expect_list(await client.call("read", {}, "value"), "value")
+        reply = await client.call("read", {}, "value")
+        return expect_list(reply, "value")

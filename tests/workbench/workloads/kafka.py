@@ -100,7 +100,9 @@ class Kafka(Workload):
 
     @classmethod
     def matches(cls, op: Op) -> bool:
-        return cls.supports(op.f) and (op.f != "txn" or consists_of(op, ":send", ":poll"))
+        if op.f == "txn":
+            return consists_of(op, ":send", ":poll")
+        return cls.supports(op.f)
 
     def next_invocation(
         self, free: Sequence[Worker], workers: Sequence[Worker], now: float
@@ -110,9 +112,11 @@ class Kafka(Workload):
             max_interval = 2 * MEAN_CRASH_INTERVAL_SECONDS / len(workers)
             self._next_crash = now + self.random.uniform(0, max_interval)
             return Invocation(worker, "crash")
+
         f, key, message = self._next_micro_op
         if self.random.random() < ASSIGN_PROBABILITY:
             return self._assignment(worker, str(key))
+
         self._next_micro_op = self._micro_ops.generate()
         if f == "send":
             return Invocation(worker, "send", [[SEND, str(key), message]])
@@ -120,11 +124,12 @@ class Kafka(Workload):
 
     def _assignment(self, worker: Worker, next_key: str) -> Invocation:
         """Assigns `next_key`, and sometimes also the keys with unpolled messages."""
-        unseen = {
-            key: {Keyword("polled"): self._polled.get(key, -1), Keyword("sent"): sent}
-            for key, sent in self._sent.items()
-            if sent > self._polled.get(key, -1)
-        }
+        unseen = {}
+        for key, sent in self._sent.items():
+            polled = self._polled.get(key, -1)
+            if sent > polled:
+                unseen[key] = {Keyword("polled"): polled, Keyword("sent"): sent}
+
         if not unseen or self.random.random() >= CATCH_UP_PROBABILITY:
             return Invocation(worker, "assign", [next_key], {})
         details = {int(key): unseen[key] for key in _sorted_keys(unseen)}
@@ -138,8 +143,8 @@ class Kafka(Workload):
         """Selects the keys to poll. In the final phase, also seeks to the start of each log."""
         if self._is_final_phase:
             client.state = {}
-        # Like Maelstrom's client, fetch and validate the committed offsets but do not use them.
         else:
+            # Like Maelstrom's client, fetch and validate the committed offsets but do not use them.
             reply = await client.call("list_committed_offsets", {"keys": keys}, "offsets")
             for key in expect_object(reply, "offsets"):
                 expect_integer(reply["offsets"], key)
@@ -159,9 +164,13 @@ class Kafka(Workload):
         for key, pairs in messages.items():
             if pairs is not None and not _is_log(pairs):
                 raise Malformed("not-a-log", field=key)
+
         highest = _highest_offsets(messages)
-        _merge_max(client.state, {key: offset + 1 for key, offset in highest.items()})
-        if commits := {key: offset for key, offset in highest.items() if messages[key]}:
+        next_offsets = {key: offset + 1 for key, offset in highest.items()}
+        _merge_max(client.state, next_offsets)
+
+        commits = {key: offset for key, offset in highest.items() if messages[key]}
+        if commits:
             await client.call("commit_offsets", {"offsets": commits})
         _merge_max(self._polled, highest)
         return [[POLL, messages]]
@@ -178,16 +187,23 @@ class Kafka(Workload):
         _merge_max(targets, self._polled)
         if not targets:
             return
+
         self._is_final_phase = True
         await perform("crash")
         await perform("assign", _sorted_keys(targets), {Keyword("seek-to-beginning?"): True})
-        start, deadline = now(), now() + self.settings.recovery
-        while targets and start < deadline:
-            await until(start)
+
+        next_poll = now()
+        deadline = now() + self.settings.recovery
+        while targets and next_poll < deadline:
+            await until(next_poll)
             completion = await perform("poll", [[POLL]], {Keyword("poll-ms"): 1000})
-            start = max(now(), start + self.random.uniform(0, MAX_FINAL_POLL_INTERVAL_SECONDS))
-            reached = _highest_offsets(completion.value[0][1]) if completion.type == "ok" else {}
-            for key, offset in reached.items():
+            interval = self.random.uniform(0, MAX_FINAL_POLL_INTERVAL_SECONDS)
+            next_poll = max(now(), next_poll + interval)
+            if completion.type != "ok":
+                continue
+
+            _, messages = completion.value[0]
+            for key, offset in _highest_offsets(messages).items():
                 if key in targets and offset >= targets[key]:
                     del targets[key]
 

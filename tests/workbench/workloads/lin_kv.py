@@ -61,7 +61,8 @@ class LinKv(Workload):
         # The processes that have used each group's current key.
         self._processes: dict[int, set[int]] = {}
         self._next_key = 0
-        self._is_read, self._last_time = False, -1.0
+        self._is_read = False  # whether the operations that start at `_last_time` are reads
+        self._last_time = -1.0
 
     def next_invocation(
         self, free: Sequence[Worker], workers: Sequence[Worker], now: float
@@ -71,17 +72,21 @@ class LinKv(Workload):
         # If all workers for the current kind are busy, the operation is skipped rather than
         # replaced by one of the other kind.
         if now != self._last_time:
-            self._is_read, self._last_time = not self._is_read, now
+            self._is_read = not self._is_read
+            self._last_time = now
         candidates = [worker for worker in free if self._is_reader(worker) == self._is_read]
         if not candidates:
             return None
+
         worker = self.random.choice(candidates)
-        key = self._current_key(worker.thread // self._group_size, workers)
+        group = worker.thread // self._group_size
+        key = self._current_key(group, workers)
         if self._is_read:
             return Invocation(worker, "read", [key, None])
         f = self.random.choice(["write", "cas", "cas"])
         old, new = self.random.sample(range(VALUE_COUNT), 2)
-        return Invocation(worker, f, [key, new if f == "write" else [old, new]])
+        argument = new if f == "write" else [old, new]
+        return Invocation(worker, f, [key, argument])
 
     def _is_reader(self, worker: Worker) -> bool:
         return worker.thread % self._group_size < self._group_size // 2
@@ -91,7 +96,8 @@ class LinKv(Workload):
         threads = workers[group * self._group_size : (group + 1) * self._group_size]
         active_processes = {worker.process for worker in threads}
         processes = self._processes.get(group, set()) | active_processes
-        if group not in self._keys or len(processes) > max(PROCESS_LIMIT, self._group_size):
+        is_retired = len(processes) > max(PROCESS_LIMIT, self._group_size)
+        if group not in self._keys or is_retired:
             self._keys[group] = self._next_key
             self._next_key += 1
             processes = active_processes
@@ -100,7 +106,8 @@ class LinKv(Workload):
 
     async def read(self, client: Client, value: Any) -> Any:
         key, _ = value
-        return [key, (await client.call("read", {"key": key}, "value"))["value"]]
+        reply = await client.call("read", {"key": key}, "value")
+        return [key, reply["value"]]
 
     async def write(self, client: Client, value: Any) -> Any:
         key, new_value = value

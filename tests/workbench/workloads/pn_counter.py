@@ -45,7 +45,8 @@ class PnCounter(Workload):
         return delta
 
     async def read(self, client: Client, value: None) -> int:
-        return expect_integer(await client.call("read", {}, "value"), "value")
+        reply = await client.call("read", {}, "value")
+        return expect_integer(reply, "value")
 
     def check(self, history: Sequence[Op]) -> Verdict:
         return counter.check(history)

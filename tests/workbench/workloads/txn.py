@@ -31,6 +31,7 @@ class MicroOpGenerator:
 
     def generate(self) -> MicroOp:
         while True:
+            # There are twice as many numbers of each bit length as of the previous length.
             slot = self._random.randrange(1, 2 ** len(self._keys)).bit_length() - 1
             key = self._keys[slot]
             if self._random.random() < 0.5:
@@ -74,7 +75,8 @@ class TxnWorkload(Workload):
     async def txn(self, client: Client, mops: Any) -> Any:
         request = [[f.name, key, value] for f, key, value in mops]
         reply = await client.call("txn", {"txn": request}, "txn")
-        return [self._parse_micro_op(mop) for mop in expect_list(reply, "txn") or ()]
+        results = expect_list(reply, "txn") or []
+        return [self._parse_micro_op(mop) for mop in results]
 
     def is_valid_read(self, value: Any) -> bool:
         """Whether a read's result has a valid type. By default, every value is valid."""

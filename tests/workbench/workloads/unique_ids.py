@@ -28,7 +28,8 @@ class UniqueIds(Workload):
         return "generate", None
 
     async def generate(self, client: Client, value: None) -> Any:
-        return (await client.call("generate", {}, "id"))["id"]
+        reply = await client.call("generate", {}, "id")
+        return reply["id"]
 
     def check(self, history: Sequence[Op]) -> Verdict:
         return unique_ids.check(history)

@@ -101,7 +101,9 @@ class Workload(ABC):
 
         `now` is in seconds since the start of the run.
         """
-        return Invocation(self.round_robin(free), *self.generate_op())
+        worker = self.round_robin(free)
+        f, value = self.generate_op()
+        return Invocation(worker, f, value)
 
     async def finish(self, threads: Sequence[Perform]) -> None:
         """Runs the final operation on all threads."""
