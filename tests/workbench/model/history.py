@@ -321,7 +321,7 @@ def fault_events(events: Iterable[Op]) -> Iterator[FaultEvent]:
             yield FaultEvent(fault, is_start=action == "start", time=op.time, value=op.value)
 
 
-def faults(events: Iterable[Op], until: int) -> Iterator[Fault]:
+def fault_spans(events: Iterable[Op], until: int) -> Iterator[Fault]:
     """Yields the faults in the order in which they stop. One that never stops ends at `until`."""
     active: dict[str, Fault] = {}
     for event in fault_events(events):
@@ -336,8 +336,8 @@ def faults(events: Iterable[Op], until: int) -> Iterator[Fault]:
 
 
 def partitions(events: Iterable[Op], until: int) -> Iterator[Partition]:
-    """Like `faults`, for the partitions in a run of the workbench."""
-    for fault in faults(events, until):
+    """Like `fault_spans`, for the partitions in a run of the workbench."""
+    for fault in fault_spans(events, until):
         if fault.name == "partition":
             kind: Keyword = fault.request.value
             _isolated, grudge = fault.result.value

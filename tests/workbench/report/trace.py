@@ -26,6 +26,7 @@ from workbench.model.history import (
     MAX_EXCERPT_CHARS,
     Op,
     client_events,
+    fault_events,
     is_served,
     node_faults,
     shorten,
@@ -371,11 +372,11 @@ def _fault_ends(record: Record) -> Iterator[Line]:
     The line's time is that of the first stop event after the fault's last dropped message.
     """
     last_drop = {message.lost: message.sent_at for message in record.messages}  # by fault
-    for op in record.history:
-        fault = op.f.removeprefix("stop-")
-        if last_drop.get(fault, math.inf) <= op.time:
-            yield _event(op.time, "", f"{fault} ends")._replace(id=len(record.messages))
-            del last_drop[fault]
+    for event in fault_events(record.history):
+        if not event.is_start and last_drop.get(event.fault, math.inf) <= event.time:
+            line = _event(event.time, "", f"{event.fault} ends")
+            yield line._replace(id=len(record.messages))
+            del last_drop[event.fault]
 
 
 def _missing_value(record: Record) -> Iterator[Line]:

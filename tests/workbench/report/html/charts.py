@@ -12,15 +12,16 @@ from collections.abc import Iterable, Iterator, Sequence
 from heapq import nlargest
 from html import escape
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import TypeVar
 
 from workbench.clock import MILLISECOND, SECOND, seconds
 from workbench.model import edn
 from workbench.model.finding import Finding
 from workbench.model.history import (
     OUTCOMES,
-    Op,
+    Fault,
     Operation,
+    fault_spans,
     operations,
     outcome,
     shorten,
@@ -39,20 +40,6 @@ MIN_LATENCY_MS = 0.01  # the bottom of the logarithmic axis
 MIN_BAR_PERCENT = 0.15
 MIN_LABELLED_BAR_PERCENT = 7
 LEGEND_ORDER = ("leader", "candidate", "follower", "paused", "down", "fault", *OUTCOMES, "anomaly")
-# Jepsen's names for kills and pauses, mapped to the start-X and stop-X form of all other faults.
-NEMESIS_ALIASES = {
-    "kill": "start-kill",
-    "start": "stop-kill",
-    "pause": "start-pause",
-    "resume": "stop-pause",
-}
-
-
-class Fault(NamedTuple):
-    start: int
-    end: int
-    name: str
-    value: Any  # the nemesis event's :value, such as the links that a partition cuts
 
 
 Interval = TypeVar("Interval", Fault, Operation, roles.Span)
@@ -75,7 +62,7 @@ class Timeline:
         except ValueError as error:
             self.operations = []
             self.errors["history.edn"] = str(error)
-        self.faults = self._visible(_faults(record.history, run_end))
+        self.faults = self._visible(fault_spans(record.history, run_end))
         self.role_spans = self._visible(_role_spans(record.folder, run_end))
 
         self.anomalous = _cited_operations(findings, self.operations)
@@ -109,25 +96,6 @@ def _cited_operations(findings: Sequence[Finding], ops: Sequence[Operation]) -> 
 def natural_order(name: str | Path) -> tuple[int, str]:
     """A sort key that puts n2 before n10."""
     return len(str(name)), str(name)
-
-
-def _faults(history: Iterable[Op], run_end: int) -> Iterator[Fault]:
-    """Yields the faults in a history.
-
-    The nemesis records two events when a fault starts. The fault's start time is taken from the
-    first event. Its value is taken from the second event, which has the details.
-    """
-    active: dict[str, Fault] = {}
-    for op in history:
-        if op.process != "nemesis":
-            continue
-        verb, _, name = NEMESIS_ALIASES.get(op.f, op.f).partition("-")
-        if verb == "start":
-            start = active[name].start if name in active else op.time
-            active[name] = Fault(start, run_end, name, op.value)
-        elif name in active:
-            yield active.pop(name)._replace(end=op.time)
-    yield from active.values()
 
 
 class Chart:
@@ -215,9 +183,10 @@ def overview(timeline: Timeline) -> Chart:
 
 def _add_faults(chart: Chart, faults: Sequence[Fault]) -> None:
     tops = {name: chart.add_row(name, 22) for name in sorted({fault.name for fault in faults})}
-    for start, end, name, value in faults:
-        title = f"{name} from {seconds(start)} s to {seconds(end)} s\n{edn.dumps(value)}"
-        chart.add_bar(tops[name] + 4, 14, start, end, "fault", title)
+    for fault in faults:
+        period = f"from {seconds(fault.start)} s to {seconds(fault.end)} s"
+        title = f"{fault.name} {period}\n{edn.dumps(fault.result.value)}"
+        chart.add_bar(tops[fault.name] + 4, 14, fault.start, fault.end, "fault", title)
     chart.height += 10
 
 
