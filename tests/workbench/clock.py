@@ -141,7 +141,8 @@ class VirtualTime(asyncio.AbstractEventLoop):
 
     def call_at(self, when: float, callback: Any, *args: Any, context: object = None) -> Any:
         call = Timer(callback, *args)
-        heappush(self._calls, (max(when, self._now), next(self._tie_breakers), call))
+        due = max(when, self._now)
+        heappush(self._calls, (due, next(self._tie_breakers), call))
         return call
 
     def call_soon(self, callback: Any, *args: Any, context: object = None) -> Any:
@@ -160,14 +161,16 @@ class VirtualTime(asyncio.AbstractEventLoop):
                     # Nothing is left to run. The exception handler cancels all tasks, and the
                     # cancellations schedule new calls.
                     self.call_exception_handler({"exception": Deadlock()})
+
                 self._now, _, call = heappop(self._calls)
-                if not call.is_cancelled:
-                    try:
-                        call()
-                    except KeyboardInterrupt:
-                        raise
-                    except BaseException as error:
-                        self.call_exception_handler({"exception": error})
+                if call.is_cancelled:
+                    continue
+                try:
+                    call()
+                except KeyboardInterrupt:
+                    raise
+                except BaseException as error:
+                    self.call_exception_handler({"exception": error})
             return task.result()
         finally:
             asyncio._set_running_loop(None)
@@ -206,9 +209,11 @@ class VirtualTime(asyncio.AbstractEventLoop):
 def cpu_wait() -> float:
     """Returns the total seconds that this process has waited for a CPU, or 0 outside Linux."""
     try:
-        return int(Path("/proc/self/schedstat").read_text().split()[1]) / SECOND
+        fields = Path("/proc/self/schedstat").read_text().split()
     except OSError:
         return 0.0
+    wait_ns = int(fields[1])
+    return wait_ns / SECOND
 
 
 class Watchdog:
@@ -263,7 +268,9 @@ def interruptible(on_signal: Callable[[str], object] = _raise_interrupted) -> It
     def interrupt(number: int, frame: object) -> None:
         on_signal(signal.Signals(number).name)
 
-    old_handlers = {number: signal.signal(number, interrupt) for number in STOP_SIGNALS}
+    old_handlers = {}
+    for number in STOP_SIGNALS:
+        old_handlers[number] = signal.signal(number, interrupt)
     old_handlers[signal.SIGALRM] = signal.signal(signal.SIGALRM, watchdog.on_alarm)
     try:
         yield
