@@ -24,9 +24,10 @@ from workbench.model import schedule
 from workbench.model.options import Options, to_argv
 from workbench.model.record import Record
 from workbench.model.schedule import ScheduledOp
+from workbench.report.console import Console
 from workbench.report.trace import Line
 from workbench.run.runner import check_run, run_test
-from workbench.search import shrink, workers
+from workbench.search import driver, shrink, workers
 from workbench.search import trial as trial_module
 from workbench.search.driver import format_counterexample
 from workbench.search.engine import RERUNS, Engine
@@ -442,3 +443,21 @@ def test_the_output_shows_how_reliably_a_counterexample_reproduces(
     text = format_counterexample(example, tmp_path)
     assert hint in text
     assert ("test -w broadcast" in text) == (reproductions != 0)
+
+
+def test_the_output_says_if_a_counterexample_is_off_target_or_not_minimal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    record = Record(options_for("unique_ids", "-w unique-ids", "duplicate"), tmp_path)
+    run_test(record)
+    example = run_trial(record.options, tmp_path / "trial")
+    assert isinstance(example, Counterexample)
+    off_target = example._replace(failure=Failure("node-exited"))
+    monkeypatch.setattr(Engine, "run", lambda *args, **options: off_target)
+    monkeypatch.setenv("MAELSTROM_REPORT", "yes")
+
+    console = Console(is_quiet=True)
+    assert driver.search(record, console, signals=[]) is None
+    _searching, heading, _counterexample, caveat = console.log
+    assert "failed differently" in heading
+    assert "may not be minimal" in caveat
