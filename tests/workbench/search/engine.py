@@ -59,7 +59,8 @@ class Engine:
     """
 
     def __init__(self, original: Options, startup: float, target: Failure | None) -> None:
-        self._original, self._startup, self._target = as_trial(original), startup, target
+        self._original = as_trial(original)
+        self._startup, self._target = startup, target
         self._rng = Random(original.seed)
         self._trial_count = 0
         self.checked_count = 0  # the trials that have finished, and were not discarded
@@ -80,16 +81,23 @@ class Engine:
 
         Returns the best counterexample. If no reruns have finished, that may be an unconfirmed one.
         """
-        deadline, throttle = time.monotonic() + seconds, Throttle()
-        self._origins = workers.running.values()
-        while time.monotonic() < deadline and not (is_skipped() or self._is_done()):
-            running, is_urgent = len(self._origins), bool(self._rerun_queue)
-            if is_admitted := running < MAX_PARALLEL_TRIALS and throttle.admit(running, is_urgent):
-                workers.submit(*self._next_trial())
+        deadline = time.monotonic() + seconds
+        throttle = Throttle()
+        self._origins = workers.running.values()  # a view, so it stays up to date
+
+        while time.monotonic() < deadline and not is_skipped() and not self._is_done():
+            running = len(self._origins)
+            is_urgent = bool(self._rerun_queue)
+            is_admitted = running < MAX_PARALLEL_TRIALS and throttle.admit(running, is_urgent)
+            if is_admitted:
+                trial, origin = self._next_trial()
+                workers.submit(trial, origin)
                 self._trial_count += 1
+
             timeout = 0 if is_admitted and self._rerun_queue else POLL_SECONDS
             for outcome, origin in workers.finished(timeout):
                 self._on_trial_done(outcome or "discarded", origin)
+
         return self._best or self._fallback()
 
     def rerun_alone(
@@ -121,7 +129,9 @@ class Engine:
         return is_on_target and self.is_minimal() and not self._is_rerunning()
 
     def _is_rerunning(self) -> bool:
-        return any(isinstance(each, Candidate) for each in [*self._rerun_queue, *self._origins])
+        if self._rerun_queue:
+            return True
+        return any(isinstance(origin, Candidate) for origin in self._origins)
 
     def _fallback(self) -> Counterexample | None:
         """Returns the counterexample that was being shrunk or rerun when the search ended."""
@@ -135,15 +145,18 @@ class Engine:
 
     def _next_trial(self) -> tuple[Options, Candidate | Shrinker | None]:
         """Returns the next trial, and the candidate or shrinker that it comes from, if any."""
-        if self._best and not (self._shrinker or self.is_minimal() or self._is_rerunning()):
+        is_idle = not self._shrinker and not self._is_rerunning()
+        if is_idle and self._best and not self.is_minimal():
             self._shrinker = Shrinker(self._best, self._rng)  # a smaller candidate was rejected
         shrinker = self._shrinker
+
         # Reruns are slow, so they overlap with shrinking, but they start at a limited rate.
         if shrinker and time.monotonic() >= self._next_confirmation_at:
             self._queue_reruns(shrinker.example)
         if self._rerun_queue:
             candidate = self._rerun_queue.popleft()
             return self._without_shortcuts(candidate.example.options), candidate
+
         if shrinker and (self._best or self._rng.random() > GENERATE_PROBABILITY):
             if trial := shrinker.next_trial():
                 return trial, shrinker
@@ -164,7 +177,8 @@ class Engine:
 
     def _generate(self) -> Options:
         """Returns a random trial. Until a trial fails, every other trial has a growing size."""
-        should_grow = not (self._best or self._shrinker) and self._trial_count % 2 == 1
+        has_counterexample = bool(self._best or self._shrinker)
+        should_grow = not has_counterexample and self._trial_count % 2 == 1
         min_size = 1 + self._trial_count / TRIALS_PER_SIZE if should_grow else 1
         base = self._with_shortcut(self._original)
         return generate(base, self._rng, self._startup, min_size)
@@ -190,6 +204,7 @@ class Engine:
             if isinstance(origin, Candidate):
                 self._rerun_queue.append(origin)
             return
+
         self.checked_count += 1
         if isinstance(origin, Candidate):  # shrinking goes on with the shortcut, which is faster
             origin.reruns.append(outcome)
@@ -199,11 +214,14 @@ class Engine:
             self._on_counterexample(outcome)
 
     def _on_counterexample(self, example: Counterexample) -> None:
-        self._target = self._target or example.failure
+        if not self._target:
+            self._target = example.failure
+
         current = self._shrinker
         rival = current.example if current else self._last_candidate
         if not rival or self._rank(example) < self._rank(rival):
-            self._shrinker = Shrinker(example, self._rng, current.tried if current else 0)
+            already_tried = current.tried if current else 0
+            self._shrinker = Shrinker(example, self._rng, postpone=already_tried)
 
     def _on_reruns_done(self, candidate: Candidate) -> None:
         example = candidate.example
@@ -216,15 +234,17 @@ class Engine:
         if not confirmed:
             self._reject(example)
             return
-        smallest = min(confirmed, key=self._rank)._replace(reproductions=len(reproduced))
+
+        smallest = min(confirmed, key=self._rank)
         if not self._best or self._rank(smallest) < self._rank(self._best):
-            self._best = smallest
+            self._best = smallest._replace(reproductions=len(reproduced))
 
     def _reject(self, example: Counterexample) -> None:
         """Drops a false positive. If it came from a simulation, later trials use real nodes."""
         if example.options.simulate:
             self._may_simulate = False
-        self._minimal_op_count, self._last_candidate = -1, None
+        self._minimal_op_count = -1
+        self._last_candidate = None
         if self._shrinker and self._shrinker.example is example:
             self._shrinker = None
 
@@ -241,4 +261,5 @@ class Engine:
 
     def _rank(self, example: Counterexample) -> tuple[float, ...]:
         """A sort key: counterexamples for the target failure come first, then smaller ones."""
-        return not self._is_on_target(example), *example.size
+        is_off_target = not self._is_on_target(example)
+        return (is_off_target, *example.size)

@@ -78,7 +78,9 @@ def generate(original: Options, rng: Random, startup: float = 0, min_size: float
     trial = original
     if rng.random() < NEW_LATENCY_PROBABILITY:
         latency = rng.choice(MEAN_LATENCIES_MS)
-        trial = replace(trial, latency=latency, latency_dist=rng.choice(["constant", "uniform"]))
+        distribution = rng.choice(["constant", "uniform"])
+        trial = replace(trial, latency=latency, latency_dist=distribution)
+
     if size >= QUICK_SIZE and rng.random() < ORIGINAL_LOAD_PROBABILITY:
         seconds = min(trial.time_limit, startup + 10 * size / (trial.rate or 1))
         return replace(trial, seed=rng.randrange(SEEDS), time_limit=rounded(seconds))
@@ -90,12 +92,14 @@ def _scaled_down(original: Options, rng: Random, startup: float, size: float) ->
     workload = WORKLOADS[original.workload]
     node_count = min(original.node_count, rng.choice([1, 2, 2, 3, 3, 1 + int(2 * size)]))
     nemesis = original.nemesis if rng.random() < FAULT_PROBABILITY else ()
+
     seconds = rng.choice([0.1, 0.2, 0.5] if size < QUICK_SIZE else [0.5, 1.0, 2.0, 4.0])
     if nemesis:
         seconds *= 1 + 2 * startup  # after a fault, the nodes may need their startup time again
         if rng.random() < IDLE_PROBABILITY:
             size = min(size, 2)
     op_count = rng.uniform(1, 4 * size + 1)
+
     trial = replace(
         original,
         seed=rng.randrange(SEEDS),
@@ -107,7 +111,8 @@ def _scaled_down(original: Options, rng: Random, startup: float, size: float) ->
         nemesis=nemesis,
     )
     if nemesis:
-        trial = replace(trial, nemesis_interval=rounded(seconds * rng.choice([0.1, 0.25, 0.5])))
+        interval = seconds * rng.choice([0.1, 0.25, 0.5])
+        trial = replace(trial, nemesis_interval=rounded(interval))
     if workload.supports("txn"):
         trial = replace(
             trial,

@@ -53,7 +53,8 @@ def remove_extra_clients(example: Counterexample) -> Iterator[Options]:
 def remove_one_node(example: Counterexample) -> Iterator[Options]:
     trial = example.replay
     clients_per_node = trial.concurrency // trial.node_count
-    if node_count := trial.node_count - 1:
+    node_count = trial.node_count - 1
+    if node_count > 0:
         yield replace(
             trial,
             node_count=node_count,
@@ -80,10 +81,11 @@ def double_speed(example: Counterexample) -> Iterator[Options]:
 def remove_operations(example: Counterexample) -> Iterator[Options]:
     """Delta debugging: removes each half, then each quarter, and so on down to each operation."""
     ops = example.ops
-    size = len(ops)
-    while size := size // 2:
+    size = len(ops) // 2
+    while size > 0:
         for start in range(0, len(ops), size):
             yield _with_ops(example, ops[:start] + ops[start + size :])
+        size //= 2
 
 
 def remove_micro_operations(example: Counterexample) -> Iterator[Options]:
@@ -158,8 +160,9 @@ def _with_ops(example: Counterexample, ops: Iterable[ScheduledOp]) -> Options:
 def _rescheduled(example: Counterexample, skip: float = 0, speed: float = 1) -> Options:
     """Returns the replay with its first `skip` seconds removed, sped up by a factor of `speed`."""
     ops = [op._replace(time=max(0, op.time - skip) / speed) for op in example.ops]
+    time_limit = (example.replay.time_limit - skip) / speed
     return replace(
         _with_ops(example, ops),
-        time_limit=rounded(max(MIN_SECONDS, (example.replay.time_limit - skip) / speed)),
+        time_limit=rounded(max(MIN_SECONDS, time_limit)),
         nemesis_interval=rounded(example.replay.nemesis_interval / speed),
     )

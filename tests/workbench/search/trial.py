@@ -57,17 +57,24 @@ def failure_of(record: Record) -> Failure | None:
     """
     if violation := record.metadata.violation:
         # The program may hard-code the id of a node that the trial's smaller cluster lacks.
-        is_excused = record.options.trial and violation.code == "unknown-destination"
-        return (
-            None if is_excused or violation.code == "stopped-serving" else Failure(violation.code)
-        )
+        if record.options.trial and violation.code == "unknown-destination":
+            return None
+        if violation.code == "stopped-serving":
+            return None
+        return Failure(violation.code)
+
     if abort := record.metadata.abort:
-        errors = ERROR_NAME.findall(abort.details.get("error") or abort.details.get("output", ""))
-        return Failure(abort.code, errors) if abort.code in NODE_ABORTS else None
-    # It is normal that no transaction depends on another in a short run, or under faults.
-    if record.validity("workload") is not False or record.anomalies == [EMPTY_GRAPH]:
+        if abort.code not in NODE_ABORTS:
+            return None
+        text = abort.details.get("error") or abort.details.get("output", "")
+        return Failure(abort.code, symptoms=ERROR_NAME.findall(text))
+
+    if record.validity("workload") is not False:
         return None
-    return Failure(INVALID, set(record.anomalies) - {EMPTY_GRAPH})
+    # It is normal that no transaction depends on another in a short run, or under faults.
+    if record.anomalies == [EMPTY_GRAPH]:
+        return None
+    return Failure(INVALID, symptoms=set(record.anomalies) - {EMPTY_GRAPH})
 
 
 def strict_failure_of(record: Record) -> Failure | None:
@@ -161,6 +168,7 @@ def run_trial(options: Options, folder: Path) -> Outcome:
         with _working_directory(folder):
             run_test(record)
         wait = 0 if options.simulate else cpu_wait() - wait_before
+
         # The original test's nodes did start. These may have found their port taken by a trial.
         did_not_start = record.metadata.abort and not record.steps
         failure = None if did_not_start else failure_of(record)
@@ -170,6 +178,7 @@ def run_trial(options: Options, folder: Path) -> Outcome:
             return _counterexample(record, failure)
         if not (failure or record.metadata.early_end):
             outcome = "passed"
+
     shutil.rmtree(folder, ignore_errors=True)
     return outcome
 
@@ -239,7 +248,8 @@ def truncated(record: Record) -> Options:
     """Returns the options of a run, with the time limit cut to just after its failure."""
     # The 1% margin keeps rounding from cutting off the last operation.
     seconds = max(MIN_SECONDS, 1.01 * _seconds_until_failure(record))
-    return replace(record.options, time_limit=rounded(min(record.options.time_limit, seconds)))
+    time_limit = min(record.options.time_limit, seconds)
+    return replace(record.options, time_limit=rounded(time_limit))
 
 
 def rounded(number: float) -> float:

@@ -42,9 +42,11 @@ class Workers(Generic[Job, Result]):
     """
 
     def __init__(self, folder: Path, run: Callable[[Job, Path], Result]) -> None:
-        self._folder, self._run, self._numbers = folder, run, count(1)
+        self._folder, self._run = folder, run
+        self._numbers = count(1)
         # The workers keep their nodes' guard alive, so they need a guard of their own.
-        self._worker_guard, self._node_guard = Guard(), Guard(folder)
+        self._worker_guard = Guard()
+        self._node_guard = Guard(folder)
         self._idle: list[Connection] = []
         self.running: dict[Any, Any] = {}  # the tag of each job, by its worker's pipe
 
@@ -55,10 +57,12 @@ class Workers(Generic[Job, Result]):
             FORK.Process(target=self._work, args=(theirs,)).start()
             theirs.close()
             self._idle.append(ours)
+
         pipe = self._idle.pop()
         self.running[pipe] = tag
+        path = self._folder / str(next(self._numbers))
         with suppress(OSError):  # `finished` notices a worker that has died
-            pipe.send((job, self._folder / str(next(self._numbers))))
+            pipe.send((job, path))
 
     def finished(self, timeout: float | None) -> Iterator[tuple[Result | None, Any]]:
         """Waits up to `timeout` seconds, and yields the result and the tag of each finished job.
@@ -71,7 +75,8 @@ class Workers(Generic[Job, Result]):
             with suppress(EOFError, OSError):
                 result = pipe.recv()
                 self._idle.append(pipe)
-            yield result, self.running.pop(pipe)
+            tag = self.running.pop(pipe)
+            yield result, tag
 
     def close(self) -> None:
         """Kills the workers and their nodes, and removes the folder. So does this process's end."""
@@ -86,9 +91,12 @@ class Workers(Generic[Job, Result]):
         for number in STOP_SIGNALS:
             signal.signal(number, signal.SIG_DFL)
         os.environ["PYTHONBREAKPOINT"] = "0"  # there is no terminal for a debugger
+
         with suppress(EOFError, OSError):  # the parent has exited, or the disk is full
             while True:
-                pipe.send(self._run(*pipe.recv()))
+                job, path = pipe.recv()
+                result = self._run(job, path)
+                pipe.send(result)
 
 
 # Memory and CPU
@@ -123,11 +131,14 @@ class Throttle:
         elapsed = time.monotonic() - self._last_admitted_at
         if self._admitted == 1:
             self._trial_bytes = used
+
         trials_are_small = self._admitted > 1 and self._trial_bytes < LARGE_TRIAL_BYTES
         has_settled = trials_are_small or elapsed > SETTLE_SECONDS
         has_memory = has_settled and used + self._trial_bytes < MEMORY_BUDGET
+
         is_due = is_urgent or running < CORES or elapsed > BUSY_INTERVAL_SECONDS
         has_cpu = is_due or _has_idle_core()
+
         if running and not (has_memory and has_cpu):
             return False
         self._admitted += 1
@@ -152,7 +163,8 @@ def reserve_core(folder: Path) -> IO[bytes] | None:
 
 def _has_idle_core() -> bool:
     with suppress(OSError):
-        runnable, _ = (PROC / "loadavg").read_text().split()[3].split("/")
+        fields = (PROC / "loadavg").read_text().split()
+        runnable, _total = fields[3].split("/")
         return int(runnable) <= CORES  # the count includes this process
     return False
 
