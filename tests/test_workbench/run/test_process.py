@@ -141,6 +141,11 @@ def test_exit_or_endless_line_aborts_the_run(
     assert findings(record) == [find(problems(record), code, nodes=["n0"], **fields)]
 
 
+def test_a_signal_without_a_name_is_reported_by_its_number() -> None:
+    finding = process.exit_failure("n0", -40, ["goodbye"], "node").finding
+    assert matches(finding, "node-exited", signal="signal 40", case="stderr")
+
+
 @pytest.mark.parametrize(
     ("first_line", "case"), [("#!/bin/sh\r\n", "no-interpreter"), ("print(1)\n", "no-shebang")]
 )

@@ -37,11 +37,11 @@ class Guard:
     """
 
     def __init__(self, folder: Path | None = None) -> None:
+        argv = [sys.executable, "-ISc", GUARD_SCRIPT]
+        if folder:
+            argv.append(str(folder))
         self._process = subprocess.Popen(
-            [sys.executable, "-ISc", GUARD_SCRIPT, *([str(folder)] if folder else [])],
-            stdin=subprocess.PIPE,
-            start_new_session=True,
-            bufsize=0,
+            argv, stdin=subprocess.PIPE, start_new_session=True, bufsize=0
         )
         assert self._process.stdin
         self._pipe = self._process.stdin

@@ -48,7 +48,8 @@ class LineReader:
         on_end: Callable[[], object] = lambda: None,
         room: Callable[[], float] = lambda: math.inf,
     ) -> None:
-        self._pipe, self.on_line, self._on_end, self._room = pipe, on_line, on_end, room
+        self._pipe, self._room = pipe, room
+        self.on_line, self._on_end = on_line, on_end
         self.partial_line = bytearray()
         # Lines waiting for `on_line`. If `on_line` raises, the remaining lines stay here so that
         # `close` can handle them.
@@ -60,14 +61,17 @@ class LineReader:
         chunk = os.read(self._pipe.fileno(), READ_BYTES)
         if chunk and len(self.partial_line) > self._room():
             return chunk
+
         first, *others = chunk.split(b"\n")
         self.partial_line += first
         for line in others:
             self._lines.append(bytes(self.partial_line))
             self.partial_line = bytearray(line)
+
         while self._lines:
             self.on_line(self._lines[0])
             self._lines.popleft()
+
         if not chunk or len(self.partial_line) > MAX_LINE_BYTES:
             asyncio.get_running_loop().remove_reader(self._pipe)
             self._on_end()
@@ -90,7 +94,8 @@ class PipeWriter:
 
     def __init__(self, pipe: IO[bytes]) -> None:
         os.set_blocking(pipe.fileno(), False)
-        self._pipe, self._loop = pipe, asyncio.get_running_loop()
+        self._pipe = pipe
+        self._loop = asyncio.get_running_loop()
         self._buffer = bytearray()  # data that has not been written to the pipe yet
         self._bytes_sent = self._bytes_read = 0
         self._last_read_at = now()
@@ -107,11 +112,13 @@ class PipeWriter:
         if self._pipe.closed:
             return
         try:
-            del self._buffer[: os.write(self._pipe.fileno(), self._buffer)]
+            written = os.write(self._pipe.fileno(), self._buffer)
+            del self._buffer[:written]
         except BlockingIOError:
             pass
         except BrokenPipeError:  # the node has closed stdin or exited; see `Process.poll`
             self._buffer.clear()
+
         if self._buffer:
             self._loop.add_writer(self._pipe, self._flush)
         else:
@@ -119,16 +126,21 @@ class PipeWriter:
 
     def sample_progress(self) -> None:
         """Checks whether the other end has read anything since the previous call."""
+        unread = self._bytes_in_pipe() + len(self._buffer)
+        bytes_read = self._bytes_sent - unread
+        if bytes_read != self._bytes_read:
+            self._bytes_read = bytes_read
+            self._last_read_at = now()
+            self._unread_since = None
+        if unread and self._unread_since is None:
+            self._unread_since = now()
+
+    def _bytes_in_pipe(self) -> int:
         size = bytearray(4)
         # Some systems do not support FIONREAD on the write end of a pipe. `size` then stays 0.
         with suppress(OSError):
             fcntl.ioctl(self._pipe, termios.FIONREAD, size)
-        unread = int.from_bytes(size, sys.byteorder) + len(self._buffer)
-        bytes_read = self._bytes_sent - unread
-        if bytes_read != self._bytes_read:
-            self._bytes_read, self._last_read_at, self._unread_since = bytes_read, now(), None
-        if unread and self._unread_since is None:
-            self._unread_since = now()
+        return int.from_bytes(size, sys.byteorder)
 
     def stalled_since(self) -> int | None:
         """Returns the time of the last read, in ns, if the other end has stopped reading."""
@@ -160,7 +172,8 @@ class Process:
         on_stderr: Callable[[str], object],
     ) -> None:
         self.node_id, self.log = node_id, log
-        self._argv, self._env, self._guard = argv, env, guard()
+        self._argv, self._env = argv, env
+        self._guard = guard()
         self._on_stdout, self._on_stderr = on_stdout, on_stderr
         self._process: subprocess.Popen[bytes] | None = None  # None while the node is down
 
@@ -171,7 +184,7 @@ class Process:
         reaches the node's children.
         """
         try:
-            self._process = process = subprocess.Popen(
+            process = subprocess.Popen(
                 self._argv,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -183,6 +196,8 @@ class Process:
             )
         except OSError as error:
             raise _start_failure(self._argv[0], error) from error
+        self._process = process
+
         assert process.stdin and process.stdout and process.stderr
         self._has_closed_stdout = False
         self._stdin = PipeWriter(process.stdin)
@@ -192,10 +207,12 @@ class Process:
 
     def receive(self, message: Message) -> bool:
         """Writes a message to the node's stdin. Returns False if the node is down."""
-        if self._process:
-            # As in Maelstrom, an unpaired surrogate becomes "?".
-            self._stdin.write(_encode(message).encode(errors="replace") + b"\n")
-        return self._process is not None
+        if not self._process:
+            return False
+        # As in Maelstrom, an unpaired surrogate becomes "?".
+        line = _encode(message).encode(errors="replace")
+        self._stdin.write(line + b"\n")
+        return True
 
     def pipes(self) -> Pipes:
         """Returns the current state of stdin and stdout, which may explain a timeout."""
@@ -241,6 +258,7 @@ class Process:
         assert process
         process.wait()
         self._guard.unregister(process.pid)
+
         self._stdin.close()
         self._stdout.close()
         self._stderr.close()
@@ -278,10 +296,12 @@ def _start_failure(program: str, error: OSError) -> Aborted:
     first_line = b""
     with suppress(OSError), open(program, "rb") as file:
         first_line = file.readline(MAX_EXCERPT_CHARS)
+
+    cases: dict[int | None, str] = {errno.ENOENT: "no-interpreter", errno.ENOEXEC: "no-shebang"}
     return Aborted(
         "cannot-start",
         program=program,
-        case={errno.ENOENT: "no-interpreter", errno.ENOEXEC: "no-shebang"}.get(error.errno or 0),
+        case=cases.get(error.errno),
         error=error.strerror or str(error),
         output=excerpt(first_line),
     )
@@ -292,15 +312,28 @@ def exit_failure(node_id: str, status: int, stderr: Sequence[str], program: str)
     lines = [shorten(line) for line in stderr[-MAX_STDERR_LINES:]]
     failures = list(tracebacks.logged_errors(stderr))
     error, location = failures[-1] if failures else ("", "")
-    signals = {-number.value: number.name for number in signal.Signals}
+    if error:
+        case = None
+    elif lines:
+        case = "stderr"
+    else:
+        case = "silent"
+
     return Aborted(
         "node-exited",
         node_id,
-        case=None if error else "stderr" if lines else "silent",
+        case=case,
         status=status if status >= 0 else None,
-        signal=signals.get(status, f"signal {-status}") if status < 0 else None,
+        signal=_signal_name(-status) if status < 0 else None,
         error=shorten(error),
         location=location,
         output="\n".join(lines),
         program=program,
     )
+
+
+def _signal_name(number: int) -> str:
+    try:
+        return signal.Signals(number).name
+    except ValueError:
+        return f"signal {number}"
