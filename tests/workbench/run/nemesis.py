@@ -91,6 +91,7 @@ class Nemesis:
         if name != "corrupt":
             await _poll(lambda: not self._is_quiescing, deadline)
             return now() < deadline
+
         has_minority = len(self.cluster.node_ids) > 2
         while has_minority and now() < deadline:
             if await self._quiesce(deadline):
@@ -133,10 +134,13 @@ async def partition(nemesis: Nemesis) -> AsyncIterator[None]:
     # minority-third cuts no links in a cluster of up to three nodes, so prefer the other kinds.
     effective = [kind for kind in allowed if kind != "minority-third" or len(nodes) > 3]
     kind = nemesis.random.choice(effective or allowed)
-    cut = network.grudges["partition"] = grudge(kind, nodes, nemesis.random)
+    cut = grudge(kind, nodes, nemesis.random)
+
+    network.grudges["partition"] = cut
     result = [Keyword("isolated"), {node: frozenset(cut[node]) for node in cut}]
     nemesis.begin("partition", kind, Keyword(kind), result)
     yield
+
     del network.grudges["partition"]
     nemesis.end("partition")
 
@@ -149,6 +153,7 @@ async def message_fault(name: str, nemesis: Nemesis) -> AsyncIterator[None]:
     network.probabilities[name] = probability
     nemesis.begin(name, f"{probability:g}", probability, probability)
     yield
+
     del network.probabilities[name]
     nemesis.end(name)
 
@@ -159,9 +164,16 @@ async def pause(nemesis: Nemesis) -> AsyncIterator[None]:
     cluster, rng = nemesis.cluster, nemesis.random
     count = rng.choice([1, rng.randint(1, len(cluster.node_ids))])
     candidates = sorted(rng.sample(cluster.node_ids, count))
-    victims = [node_id for node_id in candidates if cluster.pause(node_id)]
-    nemesis.begin("pause", " ".join(victims), None, dict.fromkeys(victims, Keyword("paused")))
+
+    victims = []
+    for node_id in candidates:
+        was_paused = cluster.pause(node_id)
+        if was_paused:
+            victims.append(node_id)
+    result = dict.fromkeys(victims, Keyword("paused"))
+    nemesis.begin("pause", " ".join(victims), None, result)
     yield
+
     for node_id in victims:
         cluster.resume(node_id)
     nemesis.end("pause", dict.fromkeys(victims, Keyword("resumed")))
@@ -170,15 +182,18 @@ async def pause(nemesis: Nemesis) -> AsyncIterator[None]:
 @asynccontextmanager
 async def clock(nemesis: Nemesis) -> AsyncIterator[None]:
     """Makes each node's clock run fast or slow, usually by the largest factor allowed."""
-    cluster, rng, limit = nemesis.cluster, nemesis.random, nemesis.options.max_clock_rate
-    rates = {
-        node_id: round(limit ** rng.choice([-1, 1, rng.uniform(-1, 1)]), 3)
-        for node_id in cluster.node_ids
-    }
+    cluster, rng = nemesis.cluster, nemesis.random
+    rates = {}
+    for node_id in cluster.node_ids:
+        exponent = rng.choice([-1, 1, rng.uniform(-1, 1)])  # slowest, fastest, or in between
+        rates[node_id] = round(nemesis.options.max_clock_rate**exponent, 3)
+
     for node_id, rate in rates.items():
         cluster.set_clock_rate(node_id, rate)
-    nemesis.begin("clock", " ".join(f"{rate:g}" for rate in rates.values()), None, rates)
+    label = " ".join(f"{rate:g}" for rate in rates.values())
+    nemesis.begin("clock", label, None, rates)
     yield
+
     for node_id in rates:
         cluster.set_clock_rate(node_id, 1.0)
     nemesis.end("clock", dict.fromkeys(rates, 1.0))
@@ -193,11 +208,14 @@ async def kill(nemesis: Nemesis) -> AsyncIterator[None]:
     cluster, rng = nemesis.cluster, nemesis.random
     target = rng.choice(nemesis.options.kill_targets)
     count = target_size(target, len(cluster.node_ids))
-    victims = sorted(set(rng.sample(cluster.node_ids, count)) - nemesis.corrupted)
+    candidates = rng.sample(cluster.node_ids, count)
+    victims = sorted(set(candidates) - nemesis.corrupted)
+
     await asyncio.gather(*map(cluster.kill, victims))
     result = dict.fromkeys(victims, Keyword("killed"))
     nemesis.begin("kill", " ".join([target, *victims]), Keyword(target), result)
     yield
+
     nemesis.end("kill", dict.fromkeys(victims, Keyword("started")))
     await asyncio.gather(*map(cluster.start_node, victims))
 
@@ -206,9 +224,11 @@ async def kill(nemesis: Nemesis) -> AsyncIterator[None]:
 async def corrupt(nemesis: Nemesis) -> AsyncIterator[None]:
     """Kills a minority of the nodes, damages their files, and later restarts them."""
     cluster, rng = nemesis.cluster, nemesis.random
-    count = rng.randint(1, (len(cluster.node_ids) - 1) // 2)
+    largest_minority = (len(cluster.node_ids) - 1) // 2
+    count = rng.randint(1, largest_minority)
     victims = sorted(rng.sample(cluster.node_ids, count))
     kind = rng.choice(CORRUPTIONS)
+
     nemesis.corrupted.update(victims)
     await asyncio.gather(*map(cluster.kill, victims))
     for node_id in victims:
@@ -216,6 +236,7 @@ async def corrupt(nemesis: Nemesis) -> AsyncIterator[None]:
     result = dict.fromkeys(victims, Keyword("killed"))
     nemesis.begin("corrupt", " ".join([kind, *victims]), Keyword(kind), result)
     yield
+
     nemesis.end("corrupt", dict.fromkeys(victims, Keyword("started")))
     await asyncio.gather(*map(cluster.start_node, victims))
     nemesis.corrupted.clear()
@@ -248,17 +269,23 @@ def damage(folder: Path, kind: str, rng: random.Random) -> None:
     if kind == "delete":
         for path in files:
             path.unlink()
-    elif nonempty := [path for path in files if path.stat().st_size]:
-        # Prefer top-level files: a subfolder might contain nothing but files that the node has
-        # already quarantined as corrupt.
-        path = rng.choice([path for path in nonempty if path.parent == folder] or nonempty)
-        data = bytearray(path.read_bytes())
-        position = int(rng.random() * len(data))
-        if kind == "truncate":
-            del data[position:]
-        else:
-            data[position] ^= 1 << rng.randrange(8)
-        path.write_bytes(data)
+        return
+
+    nonempty = [path for path in files if path.stat().st_size]
+    if not nonempty:
+        return
+    # Prefer top-level files: a subfolder might contain nothing but files that the node has already
+    # quarantined as corrupt.
+    top_level = [path for path in nonempty if path.parent == folder]
+    path = rng.choice(top_level or nonempty)
+
+    data = bytearray(path.read_bytes())
+    position = int(rng.random() * len(data))
+    if kind == "truncate":
+        del data[position:]
+    else:
+        data[position] ^= 1 << rng.randrange(8)
+    path.write_bytes(data)
 
 
 # Partitions
@@ -281,7 +308,9 @@ def grudge(kind: str, node_ids: Sequence[str], rng: random.Random) -> Grudge:
         return _ring(nodes) if count <= MAX_PERFECT_RING_NODES else _stochastic_ring(nodes, rng)
     if kind == "one-way":
         first, *rest = nodes
-        return rng.choice([{first: set(rest)}, {node: {first} for node in rest}])
+        drop_incoming = {first: set(rest)}
+        drop_outgoing = {node: {first} for node in rest}
+        return rng.choice([drop_incoming, drop_outgoing])
     if kind == "one-link":
         return _split(nodes[:1], nodes[1:2])
     size = {"one": 1, "majority": count // 2, "minority-third": (count - 1) // 3}[kind]
