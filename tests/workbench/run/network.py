@@ -78,7 +78,8 @@ class Network:
         self.closed_clients: dict[str, str] = {}
         self.servers: dict[str, Inbox] = {}
         self._options, self._on_event = options, on_event
-        self._ids, self._tie_breakers = count(), count()
+        self._ids = count()
+        self._tie_breakers = count()
         # Maps each link to the time (ms) of its latest `_random` call, and that call's sequence
         # number within the millisecond.
         self._last_random: dict[str, tuple[int, int]] = {}
@@ -117,23 +118,34 @@ class Network:
         `sender` is the node that printed the message. If "src" names someone else, the message is
         routed by "src", as in Maelstrom, and its "send" event has an additional "sender".
         """
-        id, src, dest = next(self._ids), message["src"], message["dest"]
+        id = next(self._ids)
+        src, dest = message["src"], message["dest"]
         # Keep Maelstrom's field order (maelstrom.net.message), in case a node depends on it.
         message = {"id": id, "src": src, "dest": dest, "body": message["body"]}
-        self._on_event("send", message if sender in ("", src) else message | {"sender": sender})
+        if sender and sender != src:
+            self._on_event("send", message | {"sender": sender})
+        else:
+            self._on_event("send", message)
+
         if receive := self.clients.get(dest):
             self._deliver(message, receive)
-            return id
-        if self.probabilities and self._is_node(src) and self._is_node(dest):
-            if self._random(message) < self.probabilities.get("duplicate", 0):
-                copy = json.loads(json.dumps(message))  # the receiver may mutate the original
-                delay = MAX_DUPLICATE_DELAY_SECONDS * self._random(message)
-                asyncio.get_running_loop().call_later(delay, self._enqueue, copy)
-            if self._random(message) < self.probabilities.get("loss", 0):
-                self._on_event("loss", message)
-                return id
-        self._enqueue(message)
+        elif self.probabilities and self._is_node(src) and self._is_node(dest):
+            self._enqueue_unreliably(message)
+        else:
+            self._enqueue(message)
         return id
+
+    def _enqueue_unreliably(self, message: Message) -> None:
+        """Enqueues a message unless it is lost. In either case, a duplicate may follow later."""
+        if self._random(message) < self.probabilities.get("duplicate", 0):
+            copy = json.loads(json.dumps(message))  # the receiver may mutate the original
+            delay = MAX_DUPLICATE_DELAY_SECONDS * self._random(message)
+            asyncio.get_running_loop().call_later(delay, self._enqueue, copy)
+
+        if self._random(message) < self.probabilities.get("loss", 0):
+            self._on_event("loss", message)
+        else:
+            self._enqueue(message)
 
     def _is_node(self, name: str) -> bool:
         return name in self.servers and name not in SERVICE_TYPES
@@ -144,9 +156,10 @@ class Network:
         A shared random generator would make shrinking harder: removing one operation would change
         every later message's latency, and whether it is dropped.
         """
-        link, millisecond = f"{message['src']} {message['dest']}", int(now() * 1000)
-        last_millisecond, sequence = self._last_random.get(link, (0, 0))
-        sequence = sequence + 1 if last_millisecond == millisecond else 0
+        link = f"{message['src']} {message['dest']}"
+        millisecond = int(now() * 1000)
+        last_millisecond, last_sequence = self._last_random.get(link, (0, 0))
+        sequence = last_sequence + 1 if last_millisecond == millisecond else 0
         self._last_random[link] = millisecond, sequence
         return hashed_random(self._options.seed, link, millisecond, sequence)
 
@@ -173,7 +186,8 @@ class Network:
         loop = asyncio.get_running_loop()
         if self._options.simulate and inbox.queue:
             low, high = WAKE_DELAY_RANGE_SECONDS
-            delay = low + (high - low) * self._random(inbox.queue[0][2])
+            _, _, next_message = inbox.queue[0]
+            delay = low + (high - low) * self._random(next_message)
             inbox.delivery = loop.call_later(delay, self._drain, inbox)
         else:
             inbox.delivery = loop.call_soon(self._drain, inbox)
@@ -200,7 +214,10 @@ class Network:
     def _cutting_fault(self, message: Message) -> str | None:
         """Returns the name of the fault that cuts a message's link, if any."""
         src, dest = message["src"], message["dest"]
-        return next((name for name, cut in self.grudges.items() if src in cut.get(dest, ())), None)
+        for fault, grudge in self.grudges.items():
+            if src in grudge.get(dest, ()):
+                return fault
+        return None
 
     def _deliver_unless_cut(self, message: Message, receive: Receive) -> None:
         if fault := self._cutting_fault(message):
