@@ -23,6 +23,8 @@ from workbench.model.protocol import (
 )
 from workbench.run.network import Network
 
+UNKNOWN_ERROR = ("unknown", False)  # (name, is_definite) for a code that is not in ERRORS
+
 
 class NetworkClient:
     """Sends one request at a time to its node, and waits for the reply.
@@ -66,12 +68,15 @@ class NetworkClient:
         # parse its input with a pattern that depends on it.
         self.request = {**(fields or {}), "type": type, "msg_id": msg_id}
         self.reply = None
+
         self._pending_reply = loop.create_future()
         timer = loop.call_later(self.timeout, self._time_out, self._pending_reply)
         message = {"src": self.client_id, "dest": self.node_id, "body": self.request}
         self.request_id = self._network.send(message)
-        reply = self.reply = await self._pending_reply
+        reply = await self._pending_reply
         timer.cancel()
+
+        self.reply = reply
         if reply is None:
             raise NoReply
         if reply.get("type") == "error":
@@ -128,12 +133,14 @@ def outcome_of(error: Exception, is_read: bool, catches_errors: bool) -> Outcome
             return Outcome("info", f"{INDETERMINATE_PREFIX}Client read timeout")
         case Refused(reply=reply):
             code = reply.get("code")
-            problem, name, is_definite = None, "unknown", False
             if type(code) is int:
-                name, is_definite = ERRORS.get(code, (name, is_definite))
-            # Maelstrom tolerates a missing or non-integer code, so this only causes a warning.
+                name, is_definite = ERRORS.get(code, UNKNOWN_ERROR)
+                problem = None
             else:
+                # Maelstrom tolerates a missing or non-integer code, so this only causes a warning.
+                name, is_definite = UNKNOWN_ERROR
                 problem = Malformed("error-code")
+
             if not catches_errors:
                 return Outcome("info", _exception_text(code, name, is_definite, reply), problem)
             details = [Keyword(name), reply.get("text")]

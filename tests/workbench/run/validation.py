@@ -2,7 +2,6 @@
 
 import json
 import math
-from itertools import chain
 from typing import Any
 
 from workbench.model.finding import Code, Finding, Severity, merge_findings
@@ -10,7 +9,7 @@ from workbench.model.history import shorten
 from workbench.model.journal import show_json
 from workbench.model.protocol import ERRORS, Aborted, Body, Malformed, Message, ProtocolViolation
 from workbench.model.record import Record
-from workbench.run.client import NetworkClient
+from workbench.run.client import UNKNOWN_ERROR, NetworkClient
 from workbench.run.network import Network
 from workbench.workloads import expected_reply
 
@@ -48,8 +47,8 @@ class Validator:
         clients, journal = self._record.metadata.clients, self._record.journal
         match message:
             case {"dest": dest, "body": {"in_reply_to": msg_id}} if dest in clients:
-                requests = (each for each in journal.values() if each.src == dest)
-                return [each.id for each in requests if str(each.msg_id) == str(msg_id)]
+                requests = (entry for entry in journal.values() if entry.src == dest)
+                return [request.id for request in requests if str(request.msg_id) == str(msg_id)]
         return []
 
     def _check_message(self, node_id: str, message: Any, rest: str, line: bytes) -> Message | None:
@@ -60,6 +59,7 @@ class Validator:
         if problem := self._message_problem(message, line):
             raise ProtocolViolation("malformed-message", node_id, **problem, output=excerpt(line))
         assert isinstance(message, dict)
+
         src, dest = message["src"], message["dest"]
         if dest in self._network.closed_clients:
             self._report_late_reply(node_id, message, line)
@@ -72,6 +72,7 @@ class Validator:
                 servers=list(self._network.servers),
                 output=excerpt(line),
             )
+
         if src != node_id:
             self._report("wrong-source", node_id, src=src, output=excerpt(line))
         if dest in self._network.clients:
@@ -83,38 +84,46 @@ class Validator:
         client, body = message["dest"], message["body"]
         if "type" not in body and "in_reply_to" not in body:
             self._report_missing_type(node_id, client, body)
-        elif type(msg_id := body.get("in_reply_to")) is int:
-            first = self._first_replies.setdefault((client, msg_id), message)
-            if first is message:
-                return
-            details: dict[str, Any] = {
-                "client": client,
-                "senders": sorted({first["src"], node_id}),
-                "first": show_json(first["body"]),
-                "second": show_json(body),
-            }
-            if _contradicts(first["body"], body) or _contradicts(body, first["body"]):
-                self._report("contradictory-replies", node_id, **details)
-            elif not self._record.options.nemesis:  # after a fault, a correct node may retry
-                self._report("duplicate-reply", node_id, "note", **details)
+            return
+
+        msg_id = body.get("in_reply_to")
+        if type(msg_id) is not int:
+            return
+        if first := self._first_replies.get((client, msg_id)):
+            self._check_second_reply(node_id, first, message)
+        else:
+            self._first_replies[client, msg_id] = message
+
+    def _check_second_reply(self, node_id: str, first: Message, second: Message) -> None:
+        """Reports two replies to one request if they conflict, or if no fault can explain them."""
+        details: dict[str, Any] = {
+            "client": second["dest"],
+            "senders": sorted({first["src"], node_id}),
+            "first": show_json(first["body"]),
+            "second": show_json(second["body"]),
+        }
+        if _are_contradictory(first["body"], second["body"]):
+            self._report("contradictory-replies", node_id, **details)
+        elif not self._record.options.nemesis:  # after a fault, a correct node may retry
+            self._report("duplicate-reply", node_id, "note", **details)
 
     def _report_missing_type(self, node_id: str, client: str, body: Body) -> None:
         """Reports a reply that has no "type".
 
         During setup, this aborts the run instead of waiting for the request to time out.
         """
-        journal = self._record.journal
-        request = next(
-            (each.content for each in reversed(journal.values()) if each.src == client), None
-        )
+        newest_first = reversed(self._record.journal.values())
+        request = next((entry.content for entry in newest_first if entry.src == client), None)
         if not request:
             return
+
         details: dict[str, Any] = {
             "case": "no-type",
             "type": request["type"],
             "output": show_json(body),
         }
-        if client not in self._record.metadata.clients:
+        is_setup = client not in self._record.metadata.clients
+        if is_setup:
             raise Aborted("malformed-reply", node_id, **details, expected=expected_reply(request))
         expected = expected_reply(request, self._record.options.workload)
         self._report("malformed-reply", node_id, **details, expected=expected)
@@ -143,9 +152,11 @@ class Validator:
             return {"case": "extra-fields", "fields": extra}
         if not self._is_connected(message["src"]):
             return {"case": "unknown-source", "value": show_json(message["src"])}
-        # The number of brackets is a cheap upper bound on the depth.
-        if line.count(b"[") + line.count(b"{") > MAX_DEPTH and _depth(message) > MAX_DEPTH:
+
+        brackets = line.count(b"[") + line.count(b"{")  # a cheap upper bound on the depth
+        if brackets > MAX_DEPTH and _depth(message) > MAX_DEPTH:
             return {"case": "too-deep", "limit": MAX_DEPTH}
+
         # A message to an unknown recipient counts as malformed only if it is a reply. A request to
         # an unknown node gets its own diagnostic in `parse`, because the program may just expect a
         # larger cluster.
@@ -182,17 +193,30 @@ class Validator:
         metadata.live_findings = merge_findings([*metadata.live_findings, finding])
 
 
-def _contradicts(ok: Body, error: Body) -> bool:
+def _are_contradictory(first: Body, second: Body) -> bool:
     """Whether one reply reports that a request took effect, and the other that it did not."""
-    reply_type, code = str(ok.get("type")), error.get("code")
-    took_effect = reply_type.endswith("_ok") and reply_type not in READ_REPLIES
-    is_definite = error.get("type") == "error" and type(code) is int and code in ERRORS
-    return took_effect and is_definite and ERRORS[error["code"]][1]
+    if _took_effect(first):
+        return _is_definite_error(second)
+    return _is_definite_error(first) and _took_effect(second)
+
+
+def _took_effect(reply: Body) -> bool:
+    reply_type = str(reply.get("type"))
+    return reply_type.endswith("_ok") and reply_type not in READ_REPLIES
+
+
+def _is_definite_error(reply: Body) -> bool:
+    code = reply.get("code")
+    if reply.get("type") != "error" or type(code) is not int:
+        return False
+    _, is_definite = ERRORS.get(code, UNKNOWN_ERROR)
+    return is_definite
 
 
 def setup_failure(client: NetworkClient, error: Exception) -> Aborted:
     """Returns the error for a missing or invalid reply to init or to a workload's setup request."""
-    type, expected = client.request["type"], expected_reply(client.request)
+    type = client.request["type"]
+    expected = expected_reply(client.request)
     if not client.reply:
         return Aborted(
             "setup-timeout", client.node_id, type=type, timeout=client.timeout, expected=expected
@@ -220,7 +244,8 @@ class NotFinite(ValueError):
 
 
 def _parse_finite(text: str) -> float:
-    if not math.isfinite(number := float(text)):
+    number = float(text)
+    if not math.isfinite(number):
         raise NotFinite(text[:20])
     return number
 
@@ -232,6 +257,7 @@ def _parse_json(node_id: str, line: bytes) -> tuple[Any, str]:
     """Returns the first JSON value on a line, and the text after it. Raises ProtocolViolation."""
     if not line.strip():
         raise ProtocolViolation("invalid-json", node_id, case="empty-line")
+
     problem: dict[str, Any]
     try:
         text = line.decode().lstrip()
@@ -257,9 +283,12 @@ def _parse_json(node_id: str, line: bytes) -> tuple[Any, str]:
 
 def _depth(message: Message) -> int:
     """Returns how deeply a message's objects and arrays are nested, without using recursion."""
-    depth, level = 0, list[Any]([message])
+    depth = 0
+    level: list[Any] = [message]
     while level:
         depth += 1
-        children = (value.values() if isinstance(value, dict) else value for value in level)
-        level = [child for child in chain.from_iterable(children) if isinstance(child, dict | list)]
+        children: list[Any] = []
+        for container in level:
+            children.extend(container.values() if isinstance(container, dict) else container)
+        level = [child for child in children if isinstance(child, dict | list)]
     return depth
