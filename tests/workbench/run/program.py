@@ -13,7 +13,7 @@ import random
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache, partial
 from modulefinder import ModuleFinder
 from pathlib import Path
@@ -66,7 +66,8 @@ class Program:
     """
 
     def __init__(self, argv: list[str], node_class: type[node.Node], *patches: Patch) -> None:
-        self._path, self._folder = argv[0], os.path.dirname(argv[0])
+        self._path = argv[0]
+        self._folder = os.path.dirname(self._path)
         self._modules: dict[str, ModuleType] = {}
         # Len(sys.modules) at the start of the current `with program:` block.
         self._shared_module_count = 0
@@ -97,12 +98,17 @@ class Program:
     def __exit__(self, *error: object) -> None:
         self._patches.__exit__()
         if len(sys.modules) > self._shared_module_count:
-            for name in list(sys.modules)[self._shared_module_count :]:
-                top_level = Path(self._folder, name.partition(".")[0])
-                if top_level.is_dir() or top_level.with_suffix(".py").exists():
+            newly_imported = list(sys.modules)[self._shared_module_count :]
+            for name in newly_imported:
+                if self._is_own_module(name):
                     self._modules[name] = sys.modules[name]
         for name in self._modules:
             sys.modules.pop(name, None)
+
+    def _is_own_module(self, name: str) -> bool:
+        """Returns whether a module, or its top-level package, is in the program's directory."""
+        top_level = Path(self._folder, name.partition(".")[0])
+        return top_level.is_dir() or top_level.with_suffix(".py").exists()
 
 
 @lru_cache(maxsize=4)  # a search loads the same program thousands of times
@@ -119,12 +125,20 @@ def _compile(source: bytes, path: str) -> tuple[CodeType, frozenset[str]]:
     for statement in program.body:
         body.append(statement)
         if isinstance(statement, ast.Assign):
-            targets = (part for target in statement.targets for part in ast.walk(target))
-            for name in [target.id for target in targets if isinstance(target, ast.Name)]:
+            for name in _target_names(statement):
                 names.append(name)
-                body += ast.parse(f"{name} = {OVERRIDES_GLOBAL}.get({name!r}, {name})").body
+                override = f"{name} = {OVERRIDES_GLOBAL}.get({name!r}, {name})"
+                body += ast.parse(override).body
     program.body = body
     return compile(program, path, "exec"), frozenset(names)
+
+
+def _target_names(assignment: ast.Assign) -> Iterator[str]:
+    """Yields the name of each variable on the left side of an assignment."""
+    for target in assignment.targets:
+        for part in ast.walk(target):
+            if isinstance(part, ast.Name):
+                yield part.id
 
 
 def can_be_simulated(path: Path) -> bool:
@@ -158,8 +172,10 @@ def require_node_py(source: bytes, path: str) -> None:
 
 def is_debugged() -> bool:
     """Returns whether a debugger, such as an IDE's, is attached and may suspend this thread."""
+    if sys.gettrace():
+        return True
     monitoring = getattr(sys, "monitoring", None)  # new in Python 3.12
-    return bool(sys.gettrace() or (monitoring and monitoring.get_tool(monitoring.DEBUGGER_ID)))
+    return bool(monitoring and monitoring.get_tool(monitoring.DEBUGGER_ID))
 
 
 def _start_thread(thread: threading.Thread) -> None:
@@ -181,7 +197,11 @@ def _global_seed(a: Any = None, version: int = 2) -> None:
 def _time_patch(name: str, fake: Callable[..., Any]) -> Patch:
     """Patches a function in `time`. Threads outside the simulation still call the original."""
     real = getattr(time, name)
-    return time, name, lambda *args: (fake if running_loop() else real)(*args)
+
+    def replacement(*args: Any) -> Any:
+        return fake(*args) if running_loop() else real(*args)
+
+    return time, name, replacement
 
 
 THREAD_PATCHES: tuple[Patch, ...] = (

@@ -45,7 +45,9 @@ MAX_EVENTS_PER_SECOND = 20_000
 # so that a stuck blocking handler hits that limit first and gets a more specific error.
 MAX_TURN_SECONDS = 5.0
 # The originals of functions that are patched while a node runs.
-REAL_OPEN, REAL_CONNECT, REAL_BREAKPOINT_HOOK = open, sqlite3.connect, sys.breakpointhook
+REAL_OPEN = open
+REAL_CONNECT = sqlite3.connect
+REAL_BREAKPOINT_HOOK = sys.breakpointhook
 REAL_FCNTL = fcntl.fcntl
 # The functions of `os` that a kill can precede, and what each does in a simulation. A sync does
 # nothing, because killing a process leaves the operating system's page cache intact.
@@ -60,7 +62,8 @@ class NodeClock:
     """A node's clock, in seconds. It has an offset from virtual time, and may run fast or slow."""
 
     def __init__(self, reading: float) -> None:
-        self._rate, self._now = 1.0, asyncio.get_running_loop().time
+        self._rate = 1.0
+        self._now = asyncio.get_running_loop().time
         # The virtual time and the clock's reading when the rate last changed.
         self._base_time, self._base_reading = now(), reading
 
@@ -69,7 +72,8 @@ class NodeClock:
 
     def set_rate(self, rate: float) -> None:
         """Makes the clock advance `rate` seconds per second from now on, without a jump."""
-        self._base_reading, self._base_time, self._rate = self.read(), now(), rate
+        self._base_time, self._base_reading = now(), self.read()
+        self._rate = rate
 
     def time_of(self, reading: float) -> float:
         """Returns the virtual time at which the clock will show `reading`.
@@ -106,10 +110,12 @@ class SimulatedNode:
         options: Options,
     ) -> None:
         self.node_id, self.log = node_id, log
-        self._argv, self._env, self._constants = argv, env, dict(options.constants)
+        self._argv, self._env = argv, env
+        self._constants = dict(options.constants)
         self._on_stdout, self._on_stderr = on_stdout, on_stderr
         self._random = seeded_rng(options.seed, f"machine {node_id}")
         self._clock = NodeClock(self._random.uniform(0, MAX_CLOCK_OFFSET_SECONDS))
+
         self._node: VirtualNode | None = None  # None while the node is down; replaced on restart
         self._files = WeakSet[Any]()  # open files and databases
         self._inbox: list[Message] = []  # messages to handle in the next turn
@@ -127,25 +133,31 @@ class SimulatedNode:
 
         A restarted node keeps its clock and its disk, but gets new random seeds.
         """
-        self._is_paused, self._steps_left = False, NEVER
+        self._is_paused = False
+        self._steps_left = NEVER
         self._died.clear()
         self.log.started()
         self._program = self._create_program()
+
         details: dict[str, Any] = {"status": 0}
         try:
             require_node_py(Path(self._argv[0]).read_bytes(), self._argv[0])
             self._run_program(partial(self._program.load, self._constants))
         except SystemExit as error:
-            is_status = isinstance(error.code, int | None)
-            details = {"status": error.code or 0} if is_status else {"error": str(error.code)}
+            if isinstance(error.code, int | None):
+                details = {"status": error.code or 0}
+            else:
+                details = {"error": str(error.code)}
         except Exception as error:
             self._log_stderr(traceback.format_exc())
             details = {"error": f"{type(error).__name__}: {error}"}
+
         if not (self._node and self._node.has_called_main):
             raise Aborted("node-exited", self.node_id, **details)
 
     def _create_program(self) -> Program:
-        owner, rng = self, random.Random(self._random.getrandbits(64))
+        owner = self
+        rng = random.Random(self._random.getrandbits(64))
         random.seed(rng.getrandbits(64))  # for programs that do not use node.random
 
         class Incarnation(VirtualNode):
@@ -153,6 +165,10 @@ class SimulatedNode:
                 super().__init__(owner._clock.read, rng, owner._outbox.append, owner._log_stderr)
                 owner._node = self
 
+        file_patches = [
+            (os, name, partial(self._after_step, operation))
+            for name, operation in FILE_OPERATIONS.items()
+        ]
         return Program(
             self._argv,
             Incarnation,
@@ -163,21 +179,23 @@ class SimulatedNode:
             (sqlite3, "connect", self._connect),
             (builtins, "open", self._open),
             (fcntl, "fcntl", self._fcntl),
-            *((os, name, partial(self._after_step, f)) for name, f in FILE_OPERATIONS.items()),
+            *file_patches,
         )
 
     def receive(self, message: Message) -> bool:
         """Queues a message for the node's next turn. Returns False if the node is down."""
-        if self._node:
-            self._count_event("message-flood")
-            # Copy a message from a client or a service, because its sender still uses the object
-            # and the node may mutate it.
-            if not message["src"].startswith("n"):
-                message = json.loads(node_module.encode(message))
-            if not self._inbox:
-                asyncio.get_running_loop().call_soon(self._handle_inbox)
-            self._inbox.append(message)
-        return self._node is not None
+        if not self._node:
+            return False
+        self._count_event("message-flood")
+
+        # Copy a message from a client or a service, because its sender still uses the object and
+        # the node may mutate it.
+        if not message["src"].startswith("n"):
+            message = json.loads(node_module.encode(message))
+        if not self._inbox:
+            asyncio.get_running_loop().call_soon(self._handle_inbox)
+        self._inbox.append(message)
+        return True
 
     # Faults
 
@@ -277,10 +295,13 @@ class SimulatedNode:
         except Killed:
             self.die()
             return
+
+        # Each line is a step, so a kill can cut off the output after any line.
         lines = [line for line in self._outbox if self._survives_step()]
         self._outbox.clear()
         for line in lines:
             self._on_stdout(line)
+
         if not self._survives_step():
             self.die()
         elif self._node and self._node.due != self._timer_due:
@@ -313,7 +334,8 @@ class SimulatedNode:
         file = REAL_OPEN(path, *args, **options)
         if not isinstance(path, int):  # a descriptor, such as stderr, may be the workbench's
             buffer = getattr(file, "buffer", file)
-            self._files.add(getattr(buffer, "raw", buffer))  # closing this flushes nothing
+            raw_file = getattr(buffer, "raw", buffer)  # closing this flushes nothing
+            self._files.add(raw_file)
         return file
 
     def _after_step(self, operation: Callable[..., object], *args: Any, **options: Any) -> object:
@@ -326,7 +348,8 @@ class SimulatedNode:
         return REAL_FCNTL(file, command, *args)
 
     def _connect(self, *args: Any, **options: Any) -> Database:
-        database: Database = REAL_CONNECT(*args, **{**options, "factory": Database})
+        options["factory"] = Database
+        database: Database = REAL_CONNECT(*args, **options)
         database.step = self._step
         self._files.add(database)
         database.execute("PRAGMA synchronous=OFF")
@@ -353,14 +376,16 @@ def _first_user_frame(error: BaseException) -> traceback.FrameSummary:
     """Returns the outermost frame of a traceback that is outside node.py and the workbench."""
     frames = traceback.extract_tb(error.__traceback__)
     our_paths = (node_module.__file__, str(Path(__file__).parents[1]))
-    return next((frame for frame in frames if not frame.filename.startswith(our_paths)), frames[-1])
+    user_frames = (frame for frame in frames if not frame.filename.startswith(our_paths))
+    return next(user_frames, frames[-1])
 
 
 class LineWriter(io.TextIOBase):
     """A text stream that passes each complete line to `on_line`, without its newline."""
 
     def __init__(self, on_line: Callable[[str], object]) -> None:
-        self._on_line, self._partial_line = on_line, ""
+        self._on_line = on_line
+        self._partial_line = ""
 
     def write(self, text: str) -> int:
         *lines, self._partial_line = (self._partial_line + text).split("\n")
@@ -426,4 +451,5 @@ def _breakpoint(*args: Any, **options: Any) -> None:
         debugger = Pdb(
             stdin=sys.__stdin__, stdout=sys.__stdout__, skip=["node", "workbench.*"], nosigint=True
         )
-        debugger.set_trace(inspect.stack(0)[1].frame)
+        caller = inspect.stack(context=0)[1]
+        debugger.set_trace(caller.frame)

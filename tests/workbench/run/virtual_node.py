@@ -57,7 +57,9 @@ class VirtualNode(Node):
         super().__init__()
         self.random = rng
         # Derive the first msg_id from the generator without using up any of its numbers.
-        self._msg_ids = itertools.count(hash(rng.getstate()[1]) % 2**52)
+        _, internal_state, _ = rng.getstate()
+        first_msg_id = hash(internal_state) % 2**52
+        self._msg_ids = itertools.count(first_msg_id)
         # No lock is needed, because only one thread runs the node's code at a time.
         self.lock = nullcontext()  # type: ignore[assignment]
 
@@ -67,7 +69,12 @@ class VirtualNode(Node):
 
     def handle(self, messages: Sequence[Message]) -> None:
         """Handles parsed messages. The node may keep or mutate them."""
-        self._turn(lambda: list(map(self._handle, messages)))
+
+        def handle_all() -> None:
+            for message in messages:
+                self._handle(message)
+
+        self._turn(handle_all)
 
     def run(self) -> None:
         """Runs the timers that are due."""
@@ -135,7 +142,8 @@ class HandlerThread:
     """
 
     def __init__(self, node: VirtualNode, action: Callable[[], object]) -> None:
-        self.node, self._loop = node, running_loop()
+        self.node = node
+        self._loop = running_loop()
         self._replies: list[Message] = []
         # The main thread puts False here to resume the handler, or True to kill it.
         self._resumes = SimpleQueue[bool]()
@@ -187,7 +195,8 @@ class HandlerThread:
     def wait(self) -> None:
         """Yields to the main thread until the next `step`."""
         self._yields.put(None)
-        if self._resumes.get():
+        is_killed = self._resumes.get()
+        if is_killed:
             raise Killed
 
     def get(self) -> Message:
@@ -200,7 +209,8 @@ class HandlerThread:
         asyncio._set_running_loop(self._loop)  # lets the handler read the virtual clock
         error = None
         try:
-            if not self._resumes.get():
+            is_killed = self._resumes.get()
+            if not is_killed:
                 action()
         except BaseException as caught:
             error = caught
