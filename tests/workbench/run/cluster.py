@@ -52,11 +52,15 @@ class Cluster:
     def _create_node(self, node_id: str) -> Process | SimulatedNode:
         options = self._options
         self.network.add_server(node_id)
-        argv = [str(options.bin), *(a.replace("{run}", str(self._folder)) for a in options.args)]
+
+        args = [arg.replace("{run}", str(self._folder)) for arg in options.args]
+        argv = [str(options.bin), *args]
         env = _environment(self.data_dir(node_id) if options.has_data_dirs else None)
-        log = NodeLog(self._folder / "node-logs", node_id, 6 if options.simulate else 3)
+        time_decimals = 6 if options.simulate else 3
+        log = NodeLog(self._folder / "node-logs", node_id, time_decimals)
         on_stdout = partial(self._on_stdout, node_id)
         on_stderr = partial(self._observer.on_stderr, node_id)
+
         if options.simulate:
             return SimulatedNode(node_id, argv, env, log, on_stdout, on_stderr, options)
         return Process(node_id, argv, env, log, on_stdout, on_stderr)
@@ -95,6 +99,7 @@ class Cluster:
         # Reconnecting discards the messages that were queued for the node. This happens here and
         # not in `kill`, because a simulated node keeps handling messages until it actually dies.
         self.network.connect(node_id, node.receive)
+
         # A node may wait before it replies, and the clock fault can stretch that wait.
         slowdown = self._options.max_clock_rate if "clock" in self._options.nemesis else 1
         timeout = INIT_TIMEOUT_SECONDS * slowdown

@@ -87,6 +87,7 @@ def check_run(record: Record) -> Verdict:
     options, metadata = record.options, record.metadata
     if options.strict and not metadata.violation:
         _check_raft_invariants(record)
+
     # Read this now, because an interruption during the analysis below also sets `early_end`.
     stopped_early = bool(metadata.early_end)
     try:
@@ -95,11 +96,16 @@ def check_run(record: Record) -> Verdict:
     except Interrupted as signal:
         metadata.interruption = reason("interrupted", case="analysis", by=str(signal))
         verdict = Verdict.of(None, {})
-    gaps = [*outages(record)]
+
+    outage_findings = list(outages(record))
     if options.strict and not metadata.violation:
-        # An outage must not replace another reason why the run is not valid.
-        metadata.violation = next(iter(verdict.warnings + (gaps if verdict.valid else [])), None)
-    verdict = replace(verdict, findings=[*verdict.findings, *gaps])
+        if verdict.warnings:
+            metadata.violation = verdict.warnings[0]
+        elif outage_findings and verdict.valid:
+            # An outage must not replace another reason why the run is not valid.
+            metadata.violation = outage_findings[0]
+
+    verdict = replace(verdict, findings=[*verdict.findings, *outage_findings])
     verdict = run_verdict(record, verdict, workload_of(options).may_all_fail, stopped_early)
     record.results, metadata.checker_findings = verdict.results, verdict.findings
     return verdict
@@ -113,9 +119,11 @@ def _check_raft_invariants(record: Record) -> None:
     metadata = record.metadata
     try:
         findings = raft.check(record, workload_of(record.options).is_linearizable)
-        metadata.violation = next((each for each in findings if each.severity == "warning"), None)
+        violations = (finding for finding in findings if finding.severity == "warning")
+        metadata.violation = next(violations, None)
     except Exception as error:
-        metadata.abort = metadata.abort or reason("checker-bug", error=repr(error))
+        if not metadata.abort:
+            metadata.abort = reason("checker-bug", error=repr(error))
 
 
 class Runner:
@@ -129,7 +137,8 @@ class Runner:
         options = record.options
         self._record, self._options, self._observer = record, options, observer
         self._tasks = Tasks()
-        self._workload = workload_of(options)(seeded_rng(options.seed, "workload"), options)
+        workload_class = workload_of(options)
+        self._workload = workload_class(seeded_rng(options.seed, "workload"), options)
         self._network = Network(options, self._on_message)
         self._validator = Validator(self._network, record)
         self._cluster = Cluster(
@@ -140,7 +149,7 @@ class Runner:
         record_fault = partial(self._record_event, "nemesis", "info")
         self._nemesis = Nemesis(self._cluster, options, record_fault)
 
-        self._workers = [Worker(n, n) for n in range(options.concurrency)]
+        self._workers = [Worker(thread=n, process=n) for n in range(options.concurrency)]
         self._clients: dict[int, NetworkClient] = {}  # keyed by thread number
         # For each thread that needs a new client, the reason for closing the old client.
         self._close_reasons: dict[int, str] = {}
@@ -178,7 +187,8 @@ class Runner:
     async def _run_main_phase(self) -> None:
         """Runs operations and faults until the time limit, and then heals the faults."""
         options, tasks, nemesis = self._options, self._tasks, self._nemesis
-        self._start_time, self._record.metadata.start = now(), now_ns()
+        self._start_time = now()
+        self._record.metadata.start = now_ns()
         deadline = self._start_time + options.time_limit
         steps = schedule.parse(options.schedule)
         faults = [tasks.start(nemesis.cycle_fault(name, deadline)) for name in options.nemesis]
@@ -219,24 +229,26 @@ class Runner:
         Races only show up when requests overlap. Maelstrom leaves overlap to chance, but here about
         a third of the operations start in bursts, with up to one operation per client.
         """
-        rng, rate = seeded_rng(self._options.seed, "schedule"), self._options.rate
+        rng = seeded_rng(self._options.seed, "schedule")
+        rate = self._options.rate
         groups = len(self._workers) // self._workload.threads_per_node
         burst_size = max(1, min(groups, int(rate * MAX_BURST_SECONDS)))
+
         slot = now()
         while rate:
-            count = burst_size if rng.random() < 0.5 / burst_size else 1
+            is_burst = rng.random() < 0.5 / burst_size
+            count = burst_size if is_burst else 1
             slot = max(slot, now() - MAX_LAG_SECONDS)
             start_at = slot + rng.random() * count / rate
             slot += count / rate
             if start_at >= deadline:
                 break
+
             await until(start_at)
-            if len(self._busy) == len(self._workers):  # wait for a free worker or the deadline
-                timer = asyncio.get_running_loop().call_at(deadline, self._op_completed.set)
-                await self._wait_for_completion()
-                timer.cancel()
+            await self._wait_for_free_worker(deadline)
             if now() < deadline:
                 self._start_operations(count)
+
         await until(deadline)
         await self._wait_until_idle()
 
@@ -244,7 +256,9 @@ class Runner:
         """Starts `count` random operations, or fewer if not enough suitable workers are free."""
         for _ in range(count):
             free = [worker for worker in self._workers if worker.thread not in self._busy]
-            if free and (operation := self._workload.next_invocation(free, self._workers, now())):
+            if not free:
+                return
+            if operation := self._workload.next_invocation(free, self._workers, now()):
                 self._busy.add(operation.worker.thread)
                 self._tasks.start(self._perform_step(operation))
 
@@ -270,6 +284,13 @@ class Runner:
         except (AttributeError, LookupError, TypeError, ValueError) as error:
             raise invalid from error  # the user's value has the wrong shape
 
+    async def _wait_for_free_worker(self, deadline: float) -> None:
+        """Waits until a worker is free, or until `deadline`."""
+        if len(self._busy) == len(self._workers):
+            timer = asyncio.get_running_loop().call_at(deadline, self._op_completed.set)
+            await self._wait_for_completion()
+            timer.cancel()
+
     async def _wait_until_idle(self) -> None:
         while self._busy:
             await self._wait_for_completion()
@@ -290,33 +311,42 @@ class Runner:
         self, worker: Worker, f: str, value: Any = None, extras: Extras | None = None
     ) -> Op:
         """Performs an operation and records both of its events. Returns the completion event."""
-        workload, process, client = self._workload, worker.process, self._client_of(worker)
+        workload, process = self._workload, worker.process
+        client = self._client_of(worker)
         invocation = self._record_event(process, "invoke", f, value, extras=extras)
+
         try:
             result = await getattr(workload, f)(client, value)
         except (NoReply, Refused, Malformed, Crashed) as error:
-            outcome = outcome_of(error, f in workload.reads, workload.catches_errors)
+            is_read = f in workload.reads
+            outcome = outcome_of(error, is_read, workload.catches_errors)
             if outcome.problem:
                 self._validator.report_malformed_reply(client, outcome.problem)
             completion = self._record_event(process, outcome.type, f, value, outcome.error, extras)
             if outcome.type == "info":
                 # The operation may still take effect, so its process can never invoke another.
-                worker.process += len(self._workers)
-                if not workload.reuses_clients:
-                    reason = "timeout" if isinstance(error, NoReply) else "unknown-outcome"
-                    self._close_reasons[worker.thread] = reason
+                self._replace_process(worker, error)
         else:
             completion = self._record_event(process, "ok", f, result, extras=extras)
             self._nemesis.served_at[client.node_id] = invocation.time / SECOND
+
         self._busy.discard(worker.thread)
         self._op_completed.set()
         return completion
+
+    def _replace_process(self, worker: Worker, error: Exception) -> None:
+        """Gives a worker a new process. Unless clients are reused, marks its client for closing."""
+        worker.process += len(self._workers)
+        if not self._workload.reuses_clients:
+            reason = "timeout" if isinstance(error, NoReply) else "unknown-outcome"
+            self._close_reasons[worker.thread] = reason
 
     def _client_of(self, worker: Worker) -> NetworkClient:
         """Returns a worker's client, opening a new one if necessary."""
         thread = worker.thread
         if reason := self._close_reasons.pop(thread, None):
-            self._network.close_client(self._clients.pop(thread).client_id, reason)
+            old_client = self._clients.pop(thread)
+            self._network.close_client(old_client.client_id, reason)
         if thread not in self._clients:
             self._clients[thread] = self._open_client(self._options.node_of(worker.process))
         return self._clients[thread]
@@ -338,11 +368,20 @@ class Runner:
         extras: Extras | None = None,
     ) -> Op:
         """Appends an event to the history, and returns it."""
-        op = Op(process, type, f, value, now_ns(), len(self._record.history), error, extras)
-        thread = process if isinstance(process, str) else process % len(self._workers)
-        client = self._clients[thread] if isinstance(thread, int) else None
-        self._record.metadata.clients.append(client.client_id if client else "")
-        self._record.metadata.requests.append(client.request_id if client else -1)
+        index = len(self._record.history)
+        op = Op(process, type, f, value, now_ns(), index, error, extras)
+
+        thread: int | str
+        if isinstance(process, str):  # the nemesis, which has no client
+            thread = process
+            client_id, request_id = "", -1
+        else:
+            thread = process % len(self._workers)
+            client = self._clients[thread]
+            client_id, request_id = client.client_id, client.request_id
+
+        self._record.metadata.clients.append(client_id)
+        self._record.metadata.requests.append(request_id)
         self._record.history.append(op)
         self._observer.on_op(thread, op)
         return op
@@ -362,7 +401,8 @@ class Runner:
         """
         # Do not record the timeout if the node is restarting after a kill. Such timeouts are
         # expected and need no diagnosis.
-        is_lost = client.node_id in self._cluster.starting and client.request["type"] != "init"
+        if client.node_id in self._cluster.starting and client.request["type"] != "init":
+            return
         timeouts = self._record.metadata.unanswered
-        if not is_lost and len(timeouts) < MAX_RECORDED_TIMEOUTS:
+        if len(timeouts) < MAX_RECORDED_TIMEOUTS:
             timeouts.append(RequestTimeout(now_ns(), client.request_id, self._cluster.pipes()))

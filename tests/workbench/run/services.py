@@ -37,7 +37,8 @@ def _evaluate(
 
     `format_expected` formats the `from` value of a failed cas in the error message.
     """
-    key, type = identity(body.get("key")), body["type"]
+    key = identity(body.get("key"))
+    type = body["type"]
     if type == "write":
         return {"type": "write_ok"}, _change(entries, key, body.get("value"))
     if key not in entries:

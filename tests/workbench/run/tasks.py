@@ -22,7 +22,8 @@ class Tasks:
 
     async def run_all(self, coroutines: Iterable[Coroutine[Any, Any, Any]]) -> None:
         """Runs coroutines concurrently, and waits for all of them."""
-        await asyncio.gather(*[self.start(coroutine) for coroutine in coroutines])
+        tasks = [self.start(coroutine) for coroutine in coroutines]
+        await asyncio.gather(*tasks)
 
     def fail(self, error: BaseException) -> None:
         """Makes `run` raise this error, unless it is already stopping."""
@@ -32,9 +33,10 @@ class Tasks:
     async def run(self, main: Coroutine[Any, Any, None]) -> None:
         """Runs until `main` returns or any task fails, and then cancels the remaining tasks."""
         try:
-            await asyncio.wait([self.start(main), self._failed], return_when="FIRST_COMPLETED")
+            main_task = self.start(main)
+            await asyncio.wait([main_task, self._failed], return_when="FIRST_COMPLETED")
             if self._failed.done():
-                self._failed.result()
+                self._failed.result()  # raises the error that was passed to `fail`
         finally:
             self._failed.cancel()
             for task in self._running:
