@@ -145,8 +145,7 @@ class Engine:
 
     def _next_trial(self) -> tuple[Options, Candidate | Shrinker | None]:
         """Returns the next trial, and the candidate or shrinker that it comes from, if any."""
-        is_idle = not self._shrinker and not self._is_rerunning()
-        if is_idle and self._best and not self.is_minimal():
+        if self._best and not self._shrinker and not self.is_minimal() and not self._is_rerunning():
             self._shrinker = Shrinker(self._best, self._rng)  # a smaller candidate was rejected
         shrinker = self._shrinker
 
