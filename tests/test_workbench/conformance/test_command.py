@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from base64 import b64decode, b64encode, encodebytes
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -26,9 +28,11 @@ from support.raft_variants import (
     variant,
 )
 from support.terminal import maelstrom, runnable
+from workbench import clock
 from workbench.conformance import runner
 from workbench.conformance.adapter import Adapter
 from workbench.conformance.dialect import Dialect, as_from_n2, values_in
+from workbench.conformance.peers import Stopped
 from workbench.conformance.rules import RULES
 from workbench.model.options import Options
 from workbench.search import workers
@@ -308,6 +312,37 @@ def test_a_crash_on_a_restart_fails_the_test(tmp_path: Path) -> None:
     crash = {"json.load(file)": "sys.exit('unreadable')"}
     status, out = conformance(tmp_path, crash, "--simulate --test term-survives")
     assert status == 1 and "unreadable" in out
+
+
+@pytest.mark.parametrize(
+    ("cpu_wait", "campaign", "is_proof", "problem"),
+    [
+        (1, "other", False, "disturbed"),
+        (0, "other", False, "failed"),
+        (1, "other", True, "failed"),
+        (1, "culprit", False, "failed"),
+        (1, "none", False, "failed"),
+    ],
+)
+def test_a_campaign_excuses_a_failure_if_the_peers_had_no_cpu(
+    cpu_wait: int, campaign: str, is_proof: bool, problem: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(clock, "cpu_wait", Mock(side_effect=[0, cpu_wait]))
+    monkeypatch.setattr(runner, "_enforce_deadline", Mock())
+    messages = {"culprit": Mock(), "other": Mock(), "none": None}
+    script = Mock(start=AsyncMock(), unexpected_campaign=lambda: messages[campaign])
+    stop = Stopped("failed", "", messages["culprit"], is_proof)
+    rule = RULES[0]._replace(test=AsyncMock(side_effect=stop))
+
+    with pytest.raises(Stopped):
+        asyncio.run(runner._play(rule, script, is_simulated=False))
+    assert stop.problem == problem
+
+
+def test_the_command_to_run_a_test_again_keeps_the_nodes_arguments(tmp_path: Path) -> None:
+    name = "first-candidate-gets-the-vote"
+    status, out = conformance(tmp_path, BUGS[name], f"--simulate --test {name} -- --fast")
+    assert status == 1 and out.endswith(f"--test {name} --simulate --seed 1 -- --fast\n")
 
 
 def test_an_unknown_option_shows_where_the_nodes_arguments_go(tmp_path: Path) -> None:
