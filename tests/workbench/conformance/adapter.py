@@ -71,6 +71,9 @@ class Adapter:
         self._parts: dict[str, Any] = self._call(runpy.run_path, str(path)) if path else {}
         self._names = self._parts.get("NAMES", {})
         self.harmless = self._parts.get("HARMLESS", [])
+        self._check_constants()
+
+    def _check_constants(self) -> None:
         if not (isinstance(self._names, dict) and _are_strings([*self._names.values()])):
             raise self._error('NAMES must be a dict of strings, such as {"term": "epoch"}')
         if not _are_strings(self.harmless):
@@ -86,7 +89,8 @@ class Adapter:
     def name(self, type: str, field: str = "") -> str:
         """Returns the node's name for one of the tutorial's messages, or for a field of it."""
         name = field or type
-        return str(self._names.get(f"{type}.{field}", self._names.get(name, name)))
+        general_name = self._names.get(name, name)
+        return str(self._names.get(f"{type}.{field}", general_name))
 
     def to_node(self, body: Body, request: Body | None, sender: str) -> Body:
         """Translates a peer's message. If it is a reply, `request` is what the node had sent."""
@@ -98,24 +102,28 @@ class Adapter:
         """Translates a message that the node has sent to a peer. It may be of any type."""
         body = self._apply("from_node", body)
         types = (type for type in FIELDS if self.name(type) == body.get("type"))
-        if not (type := next(types, None)):
+        type = next(types, None)
+        if type is None:
             return body
-        names = {field: self.name(type, field) for field in ALL_FIELDS[type]}
-        others = {name: body[name] for name in body if name not in names.values()}
-        return (
-            others | {f: body[name] for f, name in names.items() if name in body} | {"type": type}
-        )
+
+        own_names = {field: self.name(type, field) for field in ALL_FIELDS[type]}
+        renamed = {field: body[name] for field, name in own_names.items() if name in body}
+        others = {name: body[name] for name in body if name not in own_names.values()}
+        return others | renamed | {"type": type}
 
     def _apply(self, name: str, body: Body, *args: object) -> Body:
         """Returns what one of the file's functions makes of a copy of a body."""
         if (function := self._parts.get(name)) is None:
             return dict(body)
-        line = getattr(getattr(function, "__code__", None), "co_firstlineno", None)
+        code = getattr(function, "__code__", None)
+        line = getattr(code, "co_firstlineno", None)
+
         result = self._call(function, *deepcopy([body, *args]), line=line)
         if not isinstance(result, dict):
             text = f"{name} returned {shorten(repr(result))} for {shorten(json.dumps(body))}"
             raise self._error(f"{text}. It must return a body, which is a dict", line)
-        return dict(json.loads(self._call(json.dumps, result, line=line)))
+        encoded = self._call(json.dumps, result, line=line)
+        return dict(json.loads(encoded))
 
     def _call(self, function: Any, *args: object, line: int | None = None) -> Any:
         """Runs the author's code. `line` is reported if an error has none of its own."""
@@ -123,15 +131,24 @@ class Adapter:
         try:
             return function(*args)
         except (Exception, SystemExit, Overdue) as error:
-            frames = traceback.extract_tb(error.__traceback__)
-            places = [*frames, error] if isinstance(error, SyntaxError) else frames
-            lines = [line, *(it.lineno for it in places if it.filename == str(self.path))]
-            text = f"{type(error).__name__}: {error}"
-            text = f"it ran for over {MAX_SECONDS} s" if isinstance(error, Overdue) else text
-            given = f", given {shorten(repr(args[0]))}" if isinstance(args[0], dict) else ""
-            raise self._error(text + given, lines[-1]) from None
+            if isinstance(error, Overdue):
+                text = f"it ran for over {MAX_SECONDS} s"
+            else:
+                text = f"{type(error).__name__}: {error}"
+            if isinstance(args[0], dict):
+                text += f", given {shorten(repr(args[0]))}"
+            raise self._error(text, self._line_of(error, default=line)) from None
         finally:
             watchdog.stop()
+
+    def _line_of(self, error: BaseException, default: int | None) -> int | None:
+        """Returns the innermost line of the adapter's file that an error points to."""
+        if isinstance(error, SyntaxError) and error.filename == str(self.path):
+            return error.lineno
+        for frame in reversed(traceback.extract_tb(error.__traceback__)):
+            if frame.filename == str(self.path):
+                return frame.lineno
+        return default
 
     def _error(self, text: str, line: int | None = None) -> AdapterError:
         place = f"{self.path}, line {line}" if line else self.path
@@ -139,4 +156,4 @@ class Adapter:
 
 
 def _are_strings(values: object) -> bool:
-    return isinstance(values, list | tuple | set) and all(isinstance(it, str) for it in values)
+    return isinstance(values, list | tuple | set) and all(isinstance(item, str) for item in values)
