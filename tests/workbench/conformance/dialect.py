@@ -20,6 +20,7 @@ FIRST_VALUE, MAX_CLIENTS = 9001, 150
 # In JSON text. Four digits take six characters, and some encoders break their lines.
 BASE64 = re.compile(r"(?:[A-Za-z0-9+/]|\\+[rn]){6,}")
 OWN_ID = re.compile(r"(?<![A-Za-z0-9\\])n1(?![A-Za-z0-9])")
+FOUR_DIGIT_NUMBER = re.compile(r"(?<![\w.-])(\d{4})(?:\.0)?(?![\w.-])", re.ASCII)  # 9001 or 9001.0
 
 Path = tuple[str | int, ...]  # the keys that lead to a part of a JSON value
 
@@ -65,51 +66,59 @@ class Dialect:
         """
         is_no_op = previous.term == term and previous.at > self.log_start.at
         if not (self.empty_in_appends or is_no_op):
-            self.empty_in_appends, self.starts_with_own_term = previous, previous.term == term
+            self.empty_in_appends = previous
+            self.starts_with_own_term = previous.term == term
 
     def make_entry(self, sample: Sample, term: int, index: int) -> Any:
         """Returns a sample's entry, as if it had this term and index."""
         entry = deepcopy(sample.entry)
         for path, number in _integers(sample.entry):
             if path in self._paths_of("term"):
-                _at(entry, path[:-1])[path[-1]] = term
+                _set_at(entry, path, term)
             elif path in self._paths_of("at"):
-                _at(entry, path[:-1])[path[-1]] = number + index - sample.at
+                _set_at(entry, path, number + index - sample.at)
         return as_from_n2(entry)
 
     def term_of(self, entry: Any) -> int | None:
         """Returns the term of one of the node's entries, if it is known where to find it."""
-        return next((n for path, n in _integers(entry) if path in self._paths_of("term")), None)
+        for path, number in _integers(entry):
+            if path in self._paths_of("term"):
+                return number
+        return None
 
     def _paths_of(self, name: str) -> list[Path]:
         """Returns where all samples hold their "term", or their index ("at") from any origin."""
-        offsets = [0] if name == "term" else [-1, 0, 1]
-        candidates = [
-            {
-                (path, offset)
-                for path, n in _integers(sample.entry)
-                if (offset := n - getattr(sample, name)) in offsets
-            }
-            for sample in self.samples
-        ]
-        return [path for path, _ in set.intersection(*candidates)] if candidates else []
+        if not self.samples:
+            return []
+
+        def offsets_in(sample: Sample) -> set[tuple[Path, int]]:
+            expected = getattr(sample, name)
+            return {(path, number - expected) for path, number in _integers(sample.entry)}
+
+        in_all_samples = set.intersection(*map(offsets_in, self.samples))
+        allowed_offsets = [0] if name == "term" else [-1, 0, 1]
+        return [path for path, offset in in_all_samples if offset in allowed_offsets]
 
 
 def as_from_n2(data: Any) -> Any:
     """Returns a copy of what n1 made, without any id of its own that it may use again."""
 
-    def in_base64(word: re.Match[str]) -> str:
-        text, count = OWN_ID.subn("n2", _decode(word[0]))
-        return b64encode(text.encode("latin-1")).decode().rstrip("=") if count else word[0]
+    def rename_in_base64(word: re.Match[str]) -> str:
+        renamed, count = OWN_ID.subn("n2", _decode(word[0]))
+        if count == 0:
+            return word[0]
+        return b64encode(renamed.encode("latin-1")).decode().rstrip("=")
 
-    return json.loads(OWN_ID.sub("n2", BASE64.sub(in_base64, json.dumps(data))))
+    text = BASE64.sub(rename_in_base64, json.dumps(data))
+    return json.loads(OWN_ID.sub("n2", text))
 
 
 def values_in(data: Any) -> list[int]:
     """Returns the clients' values in an entry or a message, even inside JSON text or Base64."""
     text = json.dumps(data)
-    text = " ".join([text, *map(_decode, BASE64.findall(text))])
-    numbers = map(int, re.findall(r"(?<![\w.-])(\d{4})(?:\.0)?(?![\w.-])", text, re.ASCII))
+    decoded = [_decode(word) for word in BASE64.findall(text)]
+    searchable = " ".join([text, *decoded])
+    numbers = map(int, FOUR_DIGIT_NUMBER.findall(searchable))
     return [number for number in numbers if FIRST_VALUE <= number < FIRST_VALUE + MAX_CLIENTS]
 
 
@@ -122,12 +131,15 @@ def _decode(word: str) -> str:
 
 
 def _integers(value: Any, path: Path = ()) -> Iterator[tuple[Path, int]]:
+    """Yields each integer that is nested in a JSON value, with its path."""
     if type(value) is int and path:
         yield path, value
     elif isinstance(value, dict | list):
-        for key in value if isinstance(value, dict) else range(len(value)):
-            yield from _integers(value[key], (*path, key))
+        children = value.items() if isinstance(value, dict) else enumerate(value)
+        for key, child in children:
+            yield from _integers(child, (*path, key))
 
 
-def _at(value: Any, path: Path) -> Any:
-    return reduce(getitem, path, value)
+def _set_at(entry: Any, path: Path, number: int) -> None:
+    parent = reduce(getitem, path[:-1], entry)
+    parent[path[-1]] = number
