@@ -78,8 +78,10 @@ class Append(Sent):
 
     def index_of(self, request: Request) -> int | None:
         """Returns the index of the entry with a client's write, if this message carries it."""
-        entries = enumerate(self.values, self.prev_index + 1)
-        return next((at for at, values in entries if request.value in values), None)
+        for index, values in enumerate(self.values, self.prev_index + 1):
+            if request.value in values:
+                return index
+        return None
 
 
 class Request(NamedTuple):
@@ -117,8 +119,11 @@ def quote(body: Body) -> str:
 
 def kind_of(body: Body) -> str:
     """Returns the type of one of Raft's messages. An acceptance and a rejection are two kinds."""
-    outcomes = (field for field, kind in FIELDS[body["type"]].items() if kind is bool)
-    return " ".join([body["type"], *(f"with {it}={json.dumps(body[it])}" for it in outcomes)])
+    kind: str = body["type"]
+    for field, field_type in FIELDS[body["type"]].items():
+        if field_type is bool:
+            kind += f" with {field}={json.dumps(body[field])}"
+    return kind
 
 
 class Peers:
@@ -128,19 +133,22 @@ class Peers:
     """
 
     def __init__(self, record: Record, dialect: Dialect, adapter: Adapter) -> None:
-        self.dialect, self.adapter, self.tasks = dialect, adapter, Tasks()
+        self.dialect, self.adapter = dialect, adapter
+        self.tasks = Tasks()
         self._shared_folder = record.folder.parent  # holds the folders of all attempts
         self.peers = [peer for peer in record.options.node_ids if peer != NODE]
         self.clients: list[str] = []
+
         self.requests: list[Request] = []
         self.sent: list[Sent] = []  # all that the node has sent, in order
         self.appends: list[Append] = []
         self.replies = defaultdict[tuple[str, float], list[Sent]](list)  # by dest and in_reply_to
         self.prev_indexes = defaultdict[str, set[int]](set)  # of the appends to each peer
-        self.received: list[
-            tuple[str, Body]
-        ] = []  # from its peers: each kind, and the body as sent
+        # What the node has received from its peers: each kind, and the body as sent
+        self.received: list[tuple[str, Body]] = []
+        self._msg_ids = count(1)
         self._last_msg_ids: dict[tuple[str, str], int] = {}  # by the peer and the type of the reply
+        self._news = asyncio.Event()  # makes `wait` check its condition again
 
         # Which append_entries are answered. The others wait in `unanswered`, as if delayed.
         self.answers: Callable[[Append], bool] = lambda append: False
@@ -149,8 +157,9 @@ class Peers:
         self.has_mismatched = False  # whether a peer has rejected entries that did not fit its log
         self.logs = defaultdict[str, list[int]](list)  # the terms of each peer's entries
 
-        journal, self._msg_ids, self._news = record.journal, count(1), asyncio.Event()
-        self._network = Network(record.options, lambda event, m: journal.log(event, m, now_ns()))
+        self._network = Network(
+            record.options, lambda event, message: record.journal.log(event, message, now_ns())
+        )
         validator = Validator(self._network, record)
         self.cluster = Cluster(
             record, self._network, validator, self.tasks, Observer(), lambda client: None
@@ -186,7 +195,8 @@ class Peers:
         msg_id: int = body["msg_id"]
         if body["type"] in FIELDS:
             self._last_msg_ids[src, f"{body['type']}_res"] = msg_id
-            kind, body = kind_of(body), self.adapter.to_node(body, request, src)
+            kind = kind_of(body)
+            body = self.adapter.to_node(body, request, src)
             self.received.append((kind, dict(body)))  # a simulated node may change the body
         self._network.send({"src": src, "dest": NODE, "body": body})
         return msg_id
@@ -198,17 +208,25 @@ class Peers:
 
     def answer(self, append: Append) -> None:
         """Handles an append_entries as a correct follower would."""
-        log, success = self.logs[append.dest], self.matches(append)
-        self.has_mismatched |= not success
+        success = self.matches(append)
+        match_index = self.dialect.log_start.at
         if success:
-            self.accepted.append(append)
-            for offset, entry in enumerate(append.body["entries"], append.prev_index):
-                term = self.dialect.term_of(entry) or append.term
-                if log[offset : offset + 1] != [term]:
-                    log[offset:] = [term]
-        match_index = self.dialect.log_start.at + (append.last_index if success else 0)
+            self._accept(append)
+            match_index += append.last_index
+        else:
+            self.has_mismatched = True
         self.reply(append, success=success, match_index=match_index)
         self._news.set()
+
+    def _accept(self, append: Append) -> None:
+        """Adds the entries to their receiver's log, which is truncated at the first conflict."""
+        self.accepted.append(append)
+        log = self.logs[append.dest]
+        for offset, entry in enumerate(append.body["entries"], append.prev_index):
+            term = self.dialect.term_of(entry) or append.term
+            has_entry = offset < len(log) and log[offset] == term
+            if not has_entry:
+                log[offset:] = [term]
 
     async def wait(self, condition: Callable[[], Value], seconds: float) -> Value:
         """Waits until condition() is true, or for `seconds`. Returns its last value."""
@@ -225,9 +243,12 @@ class Peers:
         sent = Sent(message["id"], now(), message["src"], message["dest"], body, body)
         if sent.dest in self.peers:
             sent = self._from_node(sent)
+
         self.sent.append(sent)
-        if isinstance(in_reply_to := sent.body.get("in_reply_to"), int | float):
+        in_reply_to = sent.body.get("in_reply_to")
+        if isinstance(in_reply_to, int | float):
             self.replies[sent.dest, in_reply_to].append(sent)
+
         if len(self.sent) > MAX_RATE and sent.time - self.sent[-MAX_RATE].time < 1:
             raise Stopped("storm", STORM)
         self._news.set()
@@ -236,18 +257,21 @@ class Peers:
         """Translates and checks a message to a peer."""
         body = sent.body = self.adapter.from_node(sent.own_body)
         name = str(body.get("type"))
-        if is_pre_vote_type(name) or any(body[it] and is_pre_vote_field(it) for it in body):
+        has_pre_vote_flag = any(value and is_pre_vote_field(field) for field, value in body.items())
+        if is_pre_vote_type(name) or has_pre_vote_flag:
             raise refusal(NO_PRE_VOTE, sent)
         if name not in FIELDS:
-            # A node may forward a client's request in any form.
-            if not (body.get("in_reply_to") or self.requests or name in self.adapter.harmless):
-                raise self.unknown_type(sent)
-            return sent
+            may_be_forward = bool(self.requests)  # a node may forward a request in any form
+            if body.get("in_reply_to") or may_be_forward or name in self.adapter.harmless:
+                return sent
+            raise self.unknown_type(sent)
+
         if name == "append_entries" and body.get("entries", []) is None:
             body["entries"] = []  # Go encodes an empty slice as null
         self._check_fields(sent)
         for field in sent.own_body:
             self.dialect.examples.setdefault((kind_of(body), field), sent.own_body)
+
         # A peer has one open request at a time, so a reply need not say which one it is for.
         body["in_reply_to"] = body.get("in_reply_to") or self._last_msg_ids.get((sent.dest, name))
         return self._on_append_entries(sent) if name == "append_entries" else sent
@@ -263,12 +287,16 @@ class Peers:
 
     def _check_fields(self, sent: Sent) -> None:
         body, name = sent.body, sent.body["type"]
-        if missing := [
-            f'{JSON_TYPES[kind]} "{self.adapter.name(name, field)}"'
-            for field, kind in ALL_FIELDS[name].items()
-            if type(body.get(field)) is not kind
-            and (field in FIELDS[name] or body.get(field) is not None)
-        ]:
+        missing = []
+        for field, field_type in ALL_FIELDS[name].items():
+            value = body.get(field)
+            is_optional = field not in FIELDS[name]
+            if is_optional and value is None:
+                continue
+            if type(value) is not field_type:
+                missing.append(f'{JSON_TYPES[field_type]} "{self.adapter.name(name, field)}"')
+
+        if missing:
             raise refusal(
                 f"This {name} lacks {' and '.join(missing)}. If a field has another name, put that "
                 "in an adapter's NAMES. If it has another form, or is left out when it is zero or "
@@ -280,16 +308,18 @@ class Peers:
         body = sent.body
         previous = Position(body["prev_log_term"], body["prev_log_index"])
         self.dialect.learn_log_start(previous, sent.term)
+
         origin = self.dialect.log_start.at
         append = Append(
             **vars(sent),
             prev_index=previous.at - origin,
             commit_index=body["leader_commit"] - origin,
-            values=[*map(values_in, body["entries"])],
+            values=[values_in(entry) for entry in body["entries"]],
         )
         if not 0 <= append.prev_index < MAX_INDEX:
             text = f"Expected a prev_log_index inside {NODE}'s log, which starts after {origin}."
             raise Stopped("failed", text, sent, is_proof=True)
+
         self.appends.append(append)
         self.prev_indexes[append.dest].add(append.prev_index)
         if self.answers(append):
