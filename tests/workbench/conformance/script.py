@@ -122,15 +122,23 @@ class Script(Peers):
     async def assume_handled(self, seconds: float = 0) -> None:
         """Gives the node time for a message that gets no reply. The test relies on that."""
         self.relies_on_timing = True
-        await self.pause(seconds or min(SLACK, max(PAUSE, (self.dialect.timeout or 0) / 4)))
+        if not seconds:
+            timeout = self.dialect.timeout or 0
+            seconds = min(SLACK, max(PAUSE, timeout / 4))
+        await self.pause(seconds)
 
     def unexpected_campaign(self) -> Sent | None:
         """Returns the latest request_vote, if it has a term that the script does not know of."""
-        return next((sent for sent in self._vote_requests()[::-1] if sent.term > self.term), None)
+        for request in reversed(self._vote_requests()):
+            if request.term > self.term:
+                return request
+        return None
 
     def _vote_requests(self) -> list[Sent]:
         return [
-            s for s in self.sent if s.body.get("type") == "request_vote" and s.dest in self.peers
+            sent
+            for sent in self.sent
+            if sent.body.get("type") == "request_vote" and sent.dest in self.peers
         ]
 
     def unproven_kind(self) -> str | None:
@@ -181,7 +189,9 @@ class Script(Peers):
         """
 
         def votes() -> list[Sent]:
-            return [s for s in self.sent if s.dest == rival and s.body.get("vote_granted")]
+            return [
+                sent for sent in self.sent if sent.dest == rival and sent.body.get("vote_granted")
+            ]
 
         deadline = now() + self.patience
         while now() < deadline and not (votes() or self.unexpected_campaign()):
@@ -197,8 +207,13 @@ class Script(Peers):
 
     def _request_vote_body(self, candidate: str, term: int, log: Log = ()) -> Body:
         last = _end(log, self.dialect.empty_in_votes)
-        body = {"type": "request_vote", "term": term, "candidate_id": candidate}
-        return body | {"last_log_index": last.at, "last_log_term": last.term}
+        return {
+            "type": "request_vote",
+            "term": term,
+            "candidate_id": candidate,
+            "last_log_index": last.at,
+            "last_log_term": last.term,
+        }
 
     # A peer as the leader
 
@@ -236,51 +251,64 @@ class Script(Peers):
 
     async def does_not_follow(self, leader: str, term: int) -> None:
         """The node rejects or ignores the leader of an earlier term. Its own followers carry on."""
-        if reply := await self._ask(leader, self._append_request(leader, term), NEVER):
+        reply = await self._ask(leader, self._append_request(leader, term), NEVER)
+        if reply:
             self._check(reply, f"{NODE} is in term {self.term}", success=False)
 
     async def append_entries(
         self, leader: str, term: int, prev: Log = (), entries: Log = (), commit: int = 0
     ) -> Sent | None:
         """Sends the node entries. Returns the reply, if there is one."""
-        self.answers, self._may_ignore_votes = lambda append: False, True
+        self.answers = lambda append: False
+        self._may_ignore_votes = True
         body = self._append_request(leader, term, prev, entries, commit)
         return await self._ask(leader, body, self.patience)
 
     def _append_request(
         self, leader: str, term: int, prev: Log = (), entries: Log = (), commit: int = 0
     ) -> Body:
-        empty, log = self.dialect.log_start, [*prev, *entries]
+        empty = self.dialect.log_start
         if self.dialect.starts_with_own_term:
             empty = empty._replace(term=term)
+        previous = _end(prev, empty)
+
+        log = [*prev, *entries]
         indexes = range(len(prev) + 1, len(log) + 1)
         return {
             "type": "append_entries",
             "term": term,
             "leader_id": leader,
-            "prev_log_index": _end(prev, empty).at,
-            "prev_log_term": _end(prev, empty).term,
+            "prev_log_index": previous.at,
+            "prev_log_term": previous.term,
             "entries": [self._last_entry_of(log[:index]) for index in indexes],
             "leader_commit": empty.at + commit,
         }
 
     def _last_entry_of(self, log: Log) -> Any:
         """Makes a write, or a no-op if the entry starts a term and the node would put one there."""
-        dialect, term = self.dialect, log[-1]
-        no_op = dialect.no_op if log.count(term) == 1 else None
-        sample = no_op or dialect.samples[self.last_value_of(log) - FIRST_VALUE]
-        return dialect.make_entry(sample, term, len(log))
+        term = log[-1]
+        starts_term = log.count(term) == 1
+        if starts_term and self.dialect.no_op:
+            sample = self.dialect.no_op
+        else:
+            sample = self.dialect.samples[self.last_value_of(log) - FIRST_VALUE]
+        return self.dialect.make_entry(sample, term, len(log))
 
     def last_value_of(self, log: Log) -> int:
         """Returns what a peer's last entry writes. It must not be the first one of its term."""
-        return self._values.setdefault(Position(log[-1], len(log)), FIRST_VALUE + len(self._values))
+        position = Position(log[-1], len(log))
+        if position not in self._values:
+            self._values[position] = FIRST_VALUE + len(self._values)
+        return self._values[position]
 
     async def _ask(self, peer: str, body: Body, seconds: float) -> Sent | None:
-        self.term, name = max(self.term, body["term"]), body["type"]
+        name = body["type"]
+        self.term = max(self.term, body["term"])
         msg_id = self.send(peer, body)
         reply = await self._reply_to(peer, msg_id, seconds)
         if not reply or reply.body.get("type") == f"{name}_res":
             return reply
+
         if reply.body.get("code") == NOT_SUPPORTED:
             raise refusal(f"{NODE} has no handler for {self.adapter.name(name)}.", reply)
         if reply.body.get("type") != "error":
@@ -291,7 +319,8 @@ class Script(Peers):
         raise Stopped("failed", f"Expected {name}_res, and not an error.", reply)
 
     async def _reply_to(self, peer: str, msg_id: int, seconds: float) -> Sent | None:
-        return next(iter(await self.wait(lambda: self.replies[peer, msg_id], seconds)), None)
+        replies = await self.wait(lambda: self.replies[peer, msg_id], seconds)
+        return replies[0] if replies else None
 
     def replied(self, reply: Sent | None) -> Sent:
         """The node has replied to a peer, in whatever way."""
@@ -306,8 +335,8 @@ class Script(Peers):
             raise Stopped("disturbed", f"{NODE} started an election during the test.", reply)
         for field, value in expected.items():
             if reply.body[field] != value:
-                text = f"Expected {field}={json.dumps(value)}{because and ': '}{because}."
-                raise Stopped("failed", text, reply)
+                reason = f": {because}" if because else ""
+                raise Stopped("failed", f"Expected {field}={json.dumps(value)}{reason}.", reply)
         if reply.term != self.term:
             text = f"Expected term={self.term}, the latest term that {NODE} has seen."
             raise Stopped("failed", text, reply)
@@ -316,12 +345,15 @@ class Script(Peers):
 
     async def campaigns(self) -> Campaign:
         """The node asks every peer for its vote in a new term."""
-        start, dialect = now(), self.dialect
+        start = now()
         what = f"a request_vote with a term above {self.term}"
         request = await self.expect(self.unexpected_campaign, what, self.campaign_patience)
-        self.term, self._may_ignore_votes = request.term, False
-        if not dialect.empty_in_votes:
-            dialect.empty_in_votes, dialect.timeout = _last_entry(request), now() - start
+
+        self.term = request.term
+        self._may_ignore_votes = False
+        if not self.dialect.empty_in_votes:
+            self.dialect.empty_in_votes = _last_entry(request)
+            self.dialect.timeout = now() - start
         if request.body.get("candidate_id") not in (NODE, None):
             raise Stopped("failed", f'Expected candidate_id="{NODE}".', request)
 
@@ -341,7 +373,8 @@ class Script(Peers):
         """The node's log ends like `log`, as its next request_vote shows."""
         with given():
             request = (await self.campaigns())["n2"]
-        if _last_entry(request) != (last := _end(log, self.dialect.empty_in_votes)):
+        last = _end(log, self.dialect.empty_in_votes)
+        if _last_entry(request) != last:
             text = f"Expected last_log_index={last.at} and last_log_term={last.term}: {because}."
             raise self.violation(text, request)
 
@@ -354,12 +387,16 @@ class Script(Peers):
     async def does_not_campaign_during(self, step: Callable[[], Awaitable[object]]) -> None:
         """The node's election timer does not expire while `step` is repeated."""
         start = now()
-        if not (request := await self.repeat_until_campaign(step, self.patience)):
+        request = await self.repeat_until_campaign(step, self.patience)
+        if not request:
             return
+
+        replies = [
+            sent for sent in self.sent if sent.body.get("in_reply_to") and sent.id < request.id
+        ]
         # The node had handled a step before it replied, and that step came after the reply before.
-        replies = [s.time for s in self.sent if s.body.get("in_reply_to") and s.id < request.id]
-        pause = request.time - (replies[-2] + PAUSE if len(replies) > 1 else start)
-        if pause >= MIN_TIMEOUT:
+        earliest_reset = replies[-2].time + PAUSE if len(replies) > 1 else start
+        if request.time - earliest_reset >= MIN_TIMEOUT:
             raise Stopped("disturbed", f"The machine was too busy to keep {NODE} waiting.", request)
         text = f"Expected no request_vote: {NODE}'s election timer should just have been reset."
         raise Stopped("failed", text, request)
@@ -373,8 +410,9 @@ class Script(Peers):
         term = self.term
         while now() < deadline:
             await self.pause()
-            if request := next((s for s in self._vote_requests() if s.term > term), None):
-                return request
+            for request in self._vote_requests():
+                if request.term > term:
+                    return request
             await step()
         return None
 
@@ -400,15 +438,17 @@ class Script(Peers):
         """
         with given():
             campaign = await self.campaigns()
+
         answering = self.peers if followers is None else followers
         self.answers = lambda append: append.dest in answering
         for peer in [*refusers, *(voters or self.peers)]:
             self.vote(campaign[peer], granted=peer not in refusers)
+
         what = f"an append_entries of term {self.term}"
-        await self.expect(lambda: any(each.term == self.term for each in self.appends), what)
+        await self.expect(lambda: any(append.term == self.term for append in self.appends), what)
         self._may_ignore_votes = True
         if self.dialect.no_op:  # it may refuse clients until that is committed
-            await self.wait(lambda: all(self.term in self.logs[it] for it in answering), NEVER)
+            await self.wait(lambda: all(self.term in self.logs[peer] for peer in answering), NEVER)
         await self.pause()
         return campaign
 
@@ -430,23 +470,27 @@ class Script(Peers):
 
         That is a write or a no-op: the node may refuse all writes until its no-op is committed.
         """
-        await self._retry_until(
-            self.write(),
-            lambda: any(a.term == self.term and a.last_index > length for a in self.appends),
-        )
+
+        def has_new_entry(append: Append) -> bool:
+            return append.term == self.term and append.last_index > length
+
+        write = self.write()
+        await self._retry_until(write, lambda: any(map(has_new_entry, self.appends)))
 
     async def sends_to(self, peer: str) -> Append:
         """The node sends the peer another append_entries."""
         start = len(self.appends)
         return await self.expect(
-            lambda: next((each for each in self.appends[start:] if each.dest == peer), None),
+            lambda: next((append for append in self.appends[start:] if append.dest == peer), None),
             f"another append_entries to {peer}",
         )
 
     async def sends_heartbeats(self) -> None:
         """The node sends to every peer before a follower like itself would have campaigned."""
-        start, timeout = now(), self.dialect.timeout or 0
-        for append in await asyncio.gather(*map(self.sends_to, self.peers)):
+        start = now()
+        timeout = self.dialect.timeout or 0
+        appends = await asyncio.gather(*map(self.sends_to, self.peers))
+        for append in appends:
             if append.time - start > timeout + SLACK:
                 text = f"Expected this sooner: {NODE} itself has campaigned after {timeout:.1f} s."
                 raise Stopped("failed", text, append)
@@ -457,57 +501,87 @@ class Script(Peers):
         It may take as long as it makes progress, such as one entry with each heartbeat.
         """
 
-        def accepted() -> dict[str, int]:
-            return {each.dest: at for each in self.accepted if (at := each.index_of(request))}
+        def index_by_peer() -> dict[str, int]:
+            indexes = {}
+            for append in self.accepted:
+                if index := append.index_of(request):
+                    indexes[append.dest] = index
+            return indexes
 
-        def progress() -> int:
-            return sum(len(self.prev_indexes[peer]) for peer in peers)
+        def progress() -> tuple[int, int]:
+            prev_indexes_tried = sum(len(self.prev_indexes[peer]) for peer in peers)
+            return len(index_by_peer()), prev_indexes_tried
 
         await self.retry_while_refused(request)
-        while missing := [peer for peer in peers if peer not in accepted()]:
-            before = len(accepted()), progress()
-            if not await self.wait(lambda: (len(accepted()), progress()) != before, self.patience):  # noqa: B023
+        while missing := [peer for peer in peers if peer not in index_by_peer()]:
+            before = progress()
+            if not await self.wait(lambda: progress() != before, self.patience):  # noqa: B023
                 raise self._not_replicated(request, missing[0])
-        return accepted()[peers[0]]
+        return index_by_peer()[peers[0]]
 
     def _not_replicated(self, request: Request, peer: str) -> Stopped:
-        unknown = [s for s in self.sent if s.dest == peer and s.body.get("type") not in [*FIELDS]]
-        if any(append.commit_index > len(self.logs[peer]) for append in self.appends):
-            for sent in unknown:
-                name = str(sent.body.get("type"))
-                may_hold_state = values_in(sent.body) and name not in self.adapter.harmless
-                if may_hold_state or "snap" in name.lower():
-                    return refusal(
-                        f"{peer} lacks committed entries, but understands only append_entries. The "
-                        "tests do not support snapshots, so turn them off. If this message is not "
-                        "one, put its type in an adapter's HARMLESS.",
-                        sent,
-                    )
+        """Returns the likeliest reason why a write has not reached a peer's log."""
+        if snapshot := self._snapshot_sent_to(peer):
+            return refusal(
+                f"{peer} lacks committed entries, but understands only append_entries. The "
+                "tests do not support snapshots, so turn them off. If this message is not "
+                "one, put its type in an adapter's HARMLESS.",
+                snapshot,
+            )
+
         to_peer = [append for append in self.appends if append.dest == peer]
         if to_peer and not self.matches(to_peer[-1]):
             log = f"has the terms {self.logs[peer]}" if self.logs[peer] else "is empty"
             text = f"Expected a prev_log_index and prev_log_term that match: {peer}'s log {log}."
             return Stopped("failed", text, to_peer[-1])
-        if not self.dialect.samples:  # it is not known yet how the node sends a write
-            for sent in unknown:
-                if values_in(sent.body):
-                    return self.unknown_type(sent)
-            latest = max(self.appends, key=lambda append: append.last_index)
-            is_readable = any(any(append.values) for append in self.appends)
-            if latest.last_index > self.appends[0].last_index and not is_readable:
-                return refusal(
-                    f"The tests cannot find the written value, {request.value}, in these entries. "
-                    "Have an adapter's from_node decode them, and its to_node encode them again.",
-                    latest,
-                )
+
+        if unreadable := self._unreadable_write(request, peer):
+            return unreadable
+
         what = f"an append_entries that gives {peer} the write of {request.value}"
         return Stopped("failed", f"Expected {what}, but waited {self.patience:.0f} s in vain.")
 
+    def _snapshot_sent_to(self, peer: str) -> Sent | None:
+        """Returns a message that looks like a snapshot, if the peer lacks committed entries."""
+        if not any(append.commit_index > len(self.logs[peer]) for append in self.appends):
+            return None
+        for sent in self._unknown_messages_to(peer):
+            name = str(sent.body.get("type"))
+            may_hold_state = values_in(sent.body) and name not in self.adapter.harmless
+            if may_hold_state or "snap" in name.lower():
+                return sent
+        return None
+
+    def _unreadable_write(self, request: Request, peer: str) -> Stopped | None:
+        """Returns a refusal if the node seems to send writes in a form that needs an adapter."""
+        if self.dialect.samples:  # it is already known how the node sends a write
+            return None
+
+        for sent in self._unknown_messages_to(peer):
+            if values_in(sent.body):
+                return self.unknown_type(sent)
+
+        latest = max(self.appends, key=lambda append: append.last_index)
+        has_log_grown = latest.last_index > self.appends[0].last_index
+        is_readable = any(any(append.values) for append in self.appends)
+        if has_log_grown and not is_readable:
+            return refusal(
+                f"The tests cannot find the written value, {request.value}, in these entries. "
+                "Have an adapter's from_node decode them, and its to_node encode them again.",
+                latest,
+            )
+        return None
+
+    def _unknown_messages_to(self, peer: str) -> list[Sent]:
+        to_peer = [sent for sent in self.sent if sent.dest == peer]
+        return [sent for sent in to_peer if str(sent.body.get("type")) not in FIELDS]
+
     def release(self, *peers: str) -> None:
         """Lets these peers answer the delayed append_entries that `answers` now allows."""
-        for append in [
-            each for each in self.unanswered if each.dest in peers and self.answers(each)
-        ]:
+        allowed = [
+            append for append in self.unanswered if append.dest in peers and self.answers(append)
+        ]
+        for append in allowed:
             self.unanswered.remove(append)
             self.answer(append)
 
@@ -519,54 +593,74 @@ class Script(Peers):
         answers = self.answers
         self.answers = lambda append: append.dest not in peers and answers(append)
         await self.pause(REPLY_DELAY)  # for the answers that are under way
-        return [*max((self.logs[peer] for peer in peers), key=len)]
+        longest = max((self.logs[peer] for peer in peers), key=len)
+        return longest.copy()
 
     def depose(self, append: Append, term: int) -> None:
         """Rejects an append_entries from a later term. No further one is answered."""
-        self.term, self.answers = term, lambda append: False
+        self.term = term
+        self.answers = lambda append: False
         self.reply(append, term=term, success=False, match_index=self.dialect.log_start.at)
 
     async def has_stepped_down(self, because: str) -> None:
         """The node neither leads the latest term, nor appends a new write in an earlier one."""
         self.answers = lambda append: False
         await self.assume_handled()
-        await self.retry_while_refused(write := self.write())
-        await self.never(
-            lambda: (a for a in self.appends if a.term == self.term or a.index_of(write)),
-            "more append_entries",
-            because,
-        )
+        write = self.write()
+        await self.retry_while_refused(write)
+
+        def appends_as_leader() -> Iterator[Append]:
+            for append in self.appends:
+                if append.term == self.term or append.index_of(write):
+                    yield append
+
+        await self.never(appends_as_leader, "more append_entries", because)
 
     async def learn_entries(self) -> None:
         """Has the leader replicate some writes, and keeps their entries for later tests to send."""
+
+        def is_ready() -> bool:
+            # It may refuse clients until it commits its no-op, which a second message would carry.
+            has_second_message = len(self.accepted) > len(self.peers)
+            return has_second_message or any(self.logs.values())
+
+        await self.wait(is_ready, NEVER)
+
         samples = []
-        # It may refuse clients until its no-op is committed, which a second message would carry.
-        await self.wait(lambda: self.accepted[len(self.peers) :] or any(self.logs.values()), NEVER)
         for _ in range(SAMPLE_COUNT):
             await self.pause()
-            index = await self.replicates(write := self.write(), *self.peers)
-            append = next(each for each in self.appends if each.index_of(write))
+            write = self.write()
+            index = await self.replicates(write, *self.peers)
+            append = next(append for append in self.appends if append.index_of(write))
             entry = append.body["entries"][index - append.prev_index - 1]
             samples.append(Sample(entry, self.term, index))
+
         self.dialect.samples = samples
         self._check_entries(append, entry)
-        first = next(each.body["entries"][0] for each in self.accepted if each.last_index > 0)
-        is_extra = (samples[0].at, samples[-1].at) == (2, SAMPLE_COUNT + 1)
+        self._learn_no_op(samples)
+
+    def _learn_no_op(self, samples: list[Sample]) -> None:
+        """Keeps the first entry of the leader's log, if that is a no-op that a peer could send."""
+        first = next(append.body["entries"][0] for append in self.accepted if append.last_index > 0)
+        is_only_extra_entry = samples[0].at == 2 and samples[-1].at == SAMPLE_COUNT + 1
         is_portable = as_from_n2(first) == first  # unlike a list of the members, for example
-        if is_extra and is_portable and self.dialect.term_of(first) == self.term:
+        if is_only_extra_entry and is_portable and self.dialect.term_of(first) == self.term:
             self.dialect.no_op = Sample(first, self.term, 1)
 
     def _check_entries(self, append: Append, entry: Any) -> None:
         """Checks that the tests can make entries like this one, and know how they are numbered."""
-        dialect, first = self.dialect, self.appends[0]
+        dialect = self.dialect
         if dialect.term_of(entry) is None:
             text = f"Expected each entry to hold its term, {self.term}, as a number."
             rest = [value for name, value in append.body.items() if not name.endswith("term")]
             if str(self.term) in json.dumps(rest):
                 raise refusal(f"{text} Have an adapter's two functions convert it.", append)
             raise Stopped("failed", text, append)
+
+        first = self.appends[0]
+        first_terms = map(dialect.term_of, first.body["entries"])
         is_shifted = dialect.empty_in_votes and dialect.empty_in_votes.at > dialect.log_start.at
-        if is_shifted and any(dialect.term_of(it) != self.term for it in first.body["entries"]):
+        if is_shifted and any(term != self.term for term in first_terms):
             raise refusal(
                 "This has an entry that no leader has appended, so the tests think that the log "
                 f"starts after {dialect.log_start.at}. If it is a placeholder, have an adapter's "
@@ -578,9 +672,15 @@ class Script(Peers):
 
     def write(self, reaching: Collection[str] | None = None) -> Request:
         """Writes a new value. If `reaching` is given, only those peers get its entry."""
-        request, answers = self._request("write", "value"), self.answers
-        if reaching is not None:
-            self.answers = lambda a: answers(a) and (a.dest in reaching or not a.index_of(request))
+        request = self._request("write", "value")
+        if reaching is None:
+            return request
+
+        def may_arrive(append: Append) -> bool:
+            return append.dest in reaching or not append.index_of(request)
+
+        answers = self.answers
+        self.answers = lambda append: answers(append) and may_arrive(append)
         return request
 
     def cas(self, after: Request) -> Request:
@@ -600,8 +700,11 @@ class Script(Peers):
         number = self._first_request + len(self.requests)
         value = FIRST_VALUE + number
         body = {"type": type, "key": KEY, "msg_id": FIRST_MSG_ID + number, **fields}
-        body |= {value_field: value} if value_field else {}
-        self.requests.append(request := Request(client or self.clients[number], body, value))
+        if value_field:
+            body[value_field] = value
+
+        request = Request(client or self.clients[number], body, value)
+        self.requests.append(request)
         self.send(request.client, body)
         return request
 
@@ -610,7 +713,8 @@ class Script(Peers):
 
     def successes(self, *requests: Request) -> list[Sent]:
         """Returns the replies that show that one of these requests was served."""
-        return [reply for each in requests for reply in self.replies_to(each) if _is_served(reply)]
+        replies = (reply for request in requests for reply in self.replies_to(request))
+        return [reply for reply in replies if _is_served(reply)]
 
     async def retry_while_refused(self, request: Request) -> None:
         """Waits until the leader sends a request's entry to a peer, or replies to its client.
@@ -618,14 +722,19 @@ class Script(Peers):
         A leader that is not ready may hold the request back, or reply with error 11. The client
         then forgets that reply, and retries.
         """
-        await self._retry_until(request, lambda: any(a.index_of(request) for a in self.appends))
+        await self._retry_until(
+            request, lambda: any(append.index_of(request) for append in self.appends)
+        )
 
     async def _retry_until(self, request: Request, is_done: Callable[[], bool]) -> None:
-        replies, deadline = self.replies_to(request), now() + self.campaign_patience
+        replies = self.replies_to(request)  # new replies are added to this list
+        deadline = now() + self.campaign_patience
         while now() < deadline and not self.unexpected_campaign():
             await self.wait_in_term(lambda: replies or is_done())
             is_refused = [reply.body.get("code") for reply in replies] == [UNAVAILABLE]
-            if not is_refused or await self.wait(is_done, SLACK):
+            if not is_refused:
+                return
+            if await self.wait(is_done, SLACK):
                 return
             replies.clear()
             self.send(request.client, request.body)
@@ -645,9 +754,10 @@ class Script(Peers):
             replies = (reply for request in self.requests for reply in self.replies_to(request))
             return any(reply.body.get("type") == "write_ok" for reply in replies)
 
-        for _ in range(12):
+        max_writes = 12
+        for _ in range(max_writes):
             self.write()
-            if await self.wait(has_succeeded, self.campaign_patience / 12):
+            if await self.wait(has_succeeded, self.campaign_patience / max_writes):
                 return
         what = f"write_ok ({because}), but waited {self.campaign_patience:.0f} s in vain"
         raise Stopped("failed", f"Expected {what}.")
@@ -675,23 +785,28 @@ class Script(Peers):
         """Returns whether the leader answers such a write from n2 with a plain write_ok to n2."""
         msg_id = self.send("n2", as_from_n2(forwarded.own_body))
         reply = await self._reply_to("n2", msg_id, self.watch_time)
-        plain = {"type": "write_ok", "in_reply_to": msg_id, "msg_id": None}
-        return reply is not None and reply.own_body | {"msg_id": None} == plain
+        if reply is None:
+            return False
+        fields = {name: value for name, value in reply.own_body.items() if name != "msg_id"}
+        return fields == {"type": "write_ok", "in_reply_to": msg_id}
 
     async def reads(self, value: int, because: str) -> None:
         """A read returns this value. A new leader may refuse it at first, if it is not ready."""
         deadline = now() + self.patience
         while True:
             read = self.read()
-            (reply, *_) = await self.expect(lambda: self.replies_to(read), "a reply to the read")  # noqa: B023
+            replies = await self.expect(lambda: self.replies_to(read), "a reply to the read")  # noqa: B023
+            reply = replies[0]
             if _is_served(reply) or now() > deadline:
                 break
             await self.pause(self.patience / 10)
-        if (reply.body.get("type"), reply.body.get("value")) != ("read_ok", value):
-            text = f"Expected read_ok value={value}: {because}."
-            raise (
-                self.violation(text, reply) if _is_served(reply) else Stopped("failed", text, reply)
-            )
+
+        if reply.body.get("type") == "read_ok" and reply.body.get("value") == value:
+            return
+        text = f"Expected read_ok value={value}: {because}."
+        if _is_served(reply):
+            raise self.violation(text, reply)
+        raise Stopped("failed", text, reply)
 
 
 def _end(log: Log, empty: Position | None) -> Position:
@@ -709,4 +824,5 @@ def _is_served(reply: Sent) -> bool:
 
 
 def _is_definite(reply: Sent) -> bool:
-    return any(reply.body.get("code") == code for code, (_, definite) in ERRORS.items() if definite)
+    definite_codes = [code for code, (_, is_definite) in ERRORS.items() if is_definite]
+    return reply.body.get("code") in definite_codes
