@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from workbench.clock import now
 from workbench.conformance.adapter import FIELDS
 from workbench.conformance.dialect import values_in
-from workbench.conformance.peers import NODE, Append, Request, Stopped
+from workbench.conformance.peers import NODE, Append, Request, Sent, Stopped
 from workbench.conformance.rules.replication import lead_and_lose
 from workbench.conformance.rules.rule import rule
 from workbench.conformance.script import Script, given
@@ -15,7 +17,8 @@ from workbench.conformance.script import Script, given
 async def majority_commits(n1: Script) -> None:
     """Once a majority has an entry, the leader commits it, applies it, and replies."""
     await n1.elect(followers=["n2", "n3"])
-    await n1.succeeds(write := n1.write(), because="three of five nodes have the entry")
+    write = n1.write()
+    await n1.succeeds(write, because="three of five nodes have the entry")
     await n1.reads(write.value, because="that write has succeeded")
 
 
@@ -23,7 +26,8 @@ async def majority_commits(n1: Script) -> None:
 async def half_does_not_commit(n1: Script) -> None:
     """A leader applies an entry and replies only once more than half of all nodes have it."""
     await n1.elect()
-    await n1.retry_while_refused(write := n1.write(reaching=["n2"]))
+    write = n1.write(reaching=["n2"])
+    await n1.retry_while_refused(write)
     await n1.does_not_succeed(write, "only two of four nodes have the entry")
 
 
@@ -32,7 +36,8 @@ async def leader_announces_the_commit(n1: Script) -> None:
     """leader_commit is the leader's commit index, so that followers know what they may apply."""
     await n1.elect()
     with given():
-        index = await n1.replicates(write := n1.write(), "n2", "n3")
+        write = n1.write()
+        index = await n1.replicates(write, "n2", "n3")
     first = next(append for append in n1.appends if append.index_of(write))
     if first.commit_index >= index:
         raise Stopped("failed", "Expected a lower leader_commit: only n1 has the entry.", first)
@@ -48,6 +53,7 @@ async def entries_apply_once_and_in_order(n1: Script) -> None:
     await n1.assume_handled(0.02)  # without replies, a leader may soon step down
     cas = n1.cas(after=write)
     await n1.pause(0.06)
+
     n1.answers = lambda append: True
     n1.unanswered.reverse()  # so that one reply may commit both
     n1.release("n2")
@@ -62,8 +68,10 @@ async def failed_cas_changes_nothing(n1: Script) -> None:
     """A cas whose value does not match gets a reply, changes nothing, and blocks no later entry."""
     await n1.elect()
     with given():
-        await n1.succeeds(first := n1.write(), because="all nodes have the entry")
-        await n1.succeeds(second := n1.write(), because="all nodes have the entry")
+        first = n1.write()
+        await n1.succeeds(first, because="all nodes have the entry")
+        second = n1.write()
+        await n1.succeeds(second, because="all nodes have the entry")
     cas = n1.cas(after=first)
     await n1.expect(lambda: n1.replies_to(cas), "a reply to the cas")
     await n1.reads(second.value, because=f"the cas expected {first.value}")
@@ -74,7 +82,8 @@ async def follower_counts_once(n1: Script) -> None:
     """A follower counts once toward a majority, however often it acknowledges an entry."""
     await n1.elect()
     with given():
-        await n1.replicates(write := n1.write(reaching=["n2"]), "n2")
+        write = n1.write(reaching=["n2"])
+        await n1.replicates(write, "n2")
     n1.answer(next(append for append in n1.accepted if append.index_of(write)))
     await n1.does_not_succeed(write, "only n1 and n2 have the entry, of five nodes")
 
@@ -85,11 +94,13 @@ async def only_replicated_writes_succeed(n1: Script, because: str) -> None:
     def is_replicated(write: Request) -> bool:
         return any(append.index_of(write) for append in n1.accepted)
 
-    await n1.never(
-        lambda: (ok for it in n1.requests for ok in n1.successes(it) if not is_replicated(it)),
-        "write_ok",
-        because,
-    )
+    def early_successes() -> Iterator[Sent]:
+        for write in n1.requests:
+            for reply in n1.successes(write):
+                if not is_replicated(write):
+                    yield reply
+
+    await n1.never(early_successes, "write_ok", because)
 
 
 @rule(4, "5.3")
@@ -102,10 +113,13 @@ async def reply_covers_only_its_request(n1: Script) -> None:
     with given():
         n1.answers = lambda append: append.dest == "n3"
         earlier = await n1.sends_to("n2")
+
     n1.answers = lambda append: False
     # More than may fit in one message, but too few for a storm if each reply causes a resend
-    first, *_, last = (n1.write() for _ in range(22))
+    writes = [n1.write() for _ in range(22)]
+    first, last = writes[0], writes[-1]
     await n1.retry_while_refused(first)
+
     n1.answers = lambda append: append is earlier
     n1.release("n2")
     await n1.pause()
@@ -124,15 +138,20 @@ async def resent_entry_counts_once(n1: Script) -> None:
     """
 
     def is_resent(write: Request) -> bool:
-        return sum(each.dest == "n2" for each in n1.unanswered if each.index_of(write)) >= 2
+        receivers = [append.dest for append in n1.unanswered if append.index_of(write)]
+        return receivers.count("n2") >= 2
 
     await n1.elect()
-    await n1.retry_while_refused(first := n1.write(reaching=["n4", "n5"]))
+    first = n1.write(reaching=["n4", "n5"])
+    await n1.retry_while_refused(first)
     await n1.wait_in_term(lambda: is_resent(first))
-    await n1.retry_while_refused(second := n1.write(reaching=[]))
+
+    second = n1.write(reaching=[])
+    await n1.retry_while_refused(second)
     n1.answers = lambda append: not append.index_of(second)
     n1.release("n2", "n3")  # a match_index that grows with each reply now covers the second write
     await n1.wait_in_term(lambda: is_resent(second) or n1.successes(second))
+
     n1.answers = lambda append: append.dest == "n2" or not append.index_of(second)
     n1.release("n2")  # a count of replies now reaches a majority
     await n1.does_not_succeed(second, f"n3, n4 and n5 lack the write of {second.value}")
@@ -148,8 +167,10 @@ async def commit_follows_the_majority(n1: Script) -> None:
     with given():
         await n1.replicates(n1.write(), "n2", "n3")
         n1.answers = lambda append: append.dest == "n2"
-        for write in [n1.write() for _ in range(8)]:  # so that n2's index has two digits
+        writes = [n1.write() for _ in range(8)]  # so that n2's index has two digits
+        for write in writes:
             await n1.replicates(write, "n2")
+
     await n1.passes_on(n1.write(reaching=[]))
     last = n1.write(reaching=[])
     await n1.pause()
@@ -164,8 +185,12 @@ async def commits_no_new_entry(n1: Script, length: int, because: str) -> None:
 
     A no-op has no client, so only leader_commit shows that it was committed.
     """
+
+    def announced_commits() -> list[Append]:
+        return [append for append in n1.appends if append.commit_index > length]
+
     await n1.never(
-        lambda: n1.successes(*n1.requests) or [a for a in n1.appends if a.commit_index > length],
+        lambda: n1.successes(*n1.requests) or announced_commits(),
         f"write_ok, and no leader_commit that covers an entry of term {n1.term}",
         because,
     )
@@ -185,13 +210,22 @@ async def rejection_acknowledges_nothing(n1: Script) -> None:
     with given():
         await n1.accepts("n2", term=100, entries=[100, 100])  # so that n3 can reject twice
     await n1.elect(followers=[])
+
+    def has_no_new_entry(append: Append) -> bool:
+        return append.last_index <= 2
+
     # n2 answers heartbeats. If n3 did, n1 would back up before it has a new entry to be rejected.
-    n1.answers = lambda a: a.dest == "n2" if a.last_index <= 2 else must_back_up(n1, a, "n3")
+    n1.answers = lambda append: (
+        append.dest == "n2" if has_no_new_entry(append) else must_back_up(n1, append, "n3")
+    )
     n1.release("n2", "n3")
     await n1.extends_its_log(2)
     await n1.pause()
+
     if not n1.has_mismatched:  # n1 sends n3 no entries until a heartbeat is answered
-        n1.answers = lambda a: must_back_up(n1, a, "n3") or (a.dest == "n2" and a.last_index <= 2)
+        n1.answers = lambda append: (
+            must_back_up(n1, append, "n3") or (append.dest == "n2" and has_no_new_entry(append))
+        )
         n1.release("n3")
     await commits_no_new_entry(n1, 2, "n3 has only rejected entries, and n2 has none of that term")
 
@@ -200,7 +234,9 @@ async def lead_one_short_of_a_majority(n1: Script) -> None:
     """After `lead_and_lose`, n1 leads again. Of seven nodes, three get its new entries."""
     await n1.elect(followers=["n3", "n4"])
     # n5 answers heartbeats, or n1 might step down before it is ready for a write.
-    n1.answers = lambda a: a.dest in ("n3", "n4") or (a.dest == "n5" and a.last_index <= 1)
+    n1.answers = lambda append: (
+        append.dest in ("n3", "n4") or (append.dest == "n5" and append.last_index <= 1)
+    )
     n1.release("n5")
     await n1.extends_its_log(1)
 
@@ -261,7 +297,7 @@ async def send_an_old_entry(n1: Script) -> None:
         await n1.accepts("n2", term=200, entries=[100])
     await n1.elect(voters=["n3", "n4"], followers=[])  # n2 may have a no-op that n1 lacks
     acknowledge_only_the_old_entry(n1, "n2", "n3")
-    await n1.wait_in_term(lambda: 0 in n1.prev_indexes["n3"] & n1.prev_indexes["n4"])
+    await n1.wait_in_term(lambda: 0 in n1.prev_indexes["n3"] and 0 in n1.prev_indexes["n4"])
     await n1.pause()  # for the rejections that are under way
 
 
@@ -331,9 +367,9 @@ async def rejected_message_commits_nothing(n1: Script) -> None:
     """A follower uses leader_commit only if it accepts the message, even in a heartbeat."""
     with given():
         await n1.accepts("n2", term=100, entries=[100, 100])
-        for prev, entries in ([200, 200], []), ([200], [200]):
-            because = "n1's entries have term 100"
-            await n1.rejects("n3", 200, prev=prev, entries=entries, commit=2, because=because)
+        because = "n1's entries have term 100"
+        await n1.rejects("n3", term=200, prev=[200, 200], commit=2, because=because)
+        await n1.rejects("n3", term=200, prev=[200], entries=[200], commit=2, because=because)
         await n1.pause()
         await n1.accepts("n3", term=200, entries=[200, 200], commit=2)
     await serves_the_committed_write(n1)
@@ -362,8 +398,8 @@ async def append_unreplicated_writes(n1: Script) -> list[int]:
     """
     await n1.elect_until_serving()
     n1.write()  # if n1 appends one batch at a time, the three form the batch after this one
-    first, *_ = (n1.write(reaching=[]) for _ in range(3))
-    await n1.retry_while_refused(first)
+    writes = [n1.write(reaching=[]) for _ in range(3)]
+    await n1.retry_while_refused(writes[0])
     await n1.pause()
     return await n1.cut_off(*n1.peers)
 
@@ -395,7 +431,8 @@ async def pending_write_does_not_fail(n1: Script) -> None:
     """A deposed leader does not report that a write has failed: a later leader may commit it."""
     await n1.elect()
     with given():
-        await n1.replicates(write := n1.write(reaching=["n2"]), "n2")
+        write = n1.write(reaching=["n2"])
+        await n1.replicates(write, "n2")
         await n1.append_entries("n2", term=100, prev=n1.logs["n2"])
     await n1.does_not_fail(write, "n2 has the entry, and is the new leader")
 
@@ -406,7 +443,9 @@ async def follower_drops_no_request(n1: Script) -> None:
     with given():
         await n1.votes_for("n3", term=100)
         await n1.accepts("n2", term=100)
-    write, end = n1.write(), now() + n1.patience
+
+    write = n1.write()
+    end = now() + n1.patience
     while now() < end:
         await n1.pause()
         await n1.append_entries("n2", term=100)
@@ -421,7 +460,8 @@ async def forwarded_write_does_not_fail(n1: Script) -> None:
     """A follower that has forwarded a write does not report that it has failed."""
     with given():
         await n1.accepts("n2", term=100)
-    if await n1.passes_on(write := n1.write()):
+    write = n1.write()
+    if await n1.passes_on(write):
         await n1.does_not_fail(write, "n2 may have received the write, even if it does not reply")
 
 
@@ -431,15 +471,21 @@ async def follower_relays_the_reply(n1: Script) -> None:
     with given():
         await n1.accepts("n2", term=100, entries=[100])
     forwarded = await n1.passes_on(n1.write())
-    is_own_write = forwarded and (forwarded.src, forwarded.own_body.get("type")) == (NODE, "write")
-    if not (forwarded and is_own_write and forwarded.own_body.get("msg_id") is not None):
+    if not forwarded:
         return
+    is_own_write = forwarded.src == NODE and forwarded.own_body.get("type") == "write"
+    expects_reply = forwarded.own_body.get("msg_id") is not None
+    if not (is_own_write and expects_reply):
+        return
+
     await n1.elect_until_serving()  # to see whether, as the leader, it would reply to the follower
     if not await n1.serves_forwarded(forwarded):
         return
+
     with given():
         await n1.accepts("n2", term=200, prev=n1.logs["n2"])
-    if forwarded := await n1.passes_on(write := n1.write()):
+    write = n1.write()
+    if forwarded := await n1.passes_on(write):
         n1.send("n2", {"type": "write_ok", "in_reply_to": forwarded.own_body.get("msg_id")})
         await n1.succeeds(write, because="n2 has replied to the write that n1 forwarded")
 

@@ -81,7 +81,8 @@ async def leaders_entries_survive(n1: Script) -> None:
     """A leader saves its own entries before it counts them toward a majority."""
     await n1.elect(followers=["n2"])
     with given():
-        await n1.succeeds(write := n1.write(), because="two of three nodes have the entry")
+        write = n1.write()
+        await n1.succeeds(write, because="two of three nodes have the entry")
     await n1.restart()
     await n1.elect(voters=["n3"], followers=["n3"])
     await n1.reads(write.value, because="that write succeeded before n1 was killed")
@@ -106,8 +107,10 @@ async def retry_is_applied_once(n1: Script) -> None:
     """
     await n1.elect(followers=["n2"])
     with given():
-        await n1.succeeds(first := n1.write(), because="two of three nodes have the entry")
-        await n1.succeeds(second := n1.write(), because="two of three nodes have the entry")
+        first = n1.write()
+        await n1.succeeds(first, because="two of three nodes have the entry")
+        second = n1.write()
+        await n1.succeeds(second, because="two of three nodes have the entry")
 
     async def retry(because: str) -> None:
         count = len(n1.replies_to(first))
@@ -116,6 +119,7 @@ async def retry_is_applied_once(n1: Script) -> None:
         await n1.reads(second.value, because)
 
     await retry(f"the write of {first.value} was only a retry")
+
     term = n1.term
     await n1.restart()  # like a new leader, n1 then knows only what is in its log
     campaign = await n1.elect(voters=["n3"], followers=["n2"])
@@ -150,8 +154,13 @@ async def new_request_is_no_retry(n1: Script) -> None:
     """A request is a retry only if both its client and its msg_id are those of an earlier one."""
     await n1.elect()
     with given():
-        await n1.succeeds(first := n1.write(), because="all nodes have the entry")
+        first = n1.write()
+        await n1.succeeds(first, because="all nodes have the entry")
+
     msg_id = first.body["msg_id"]
-    for client, new_id in (first.client, msg_id + 300), (n1.clients[-1], msg_id):
-        await n1.succeeds(write := n1.write_as(client, new_id), because="it is a new request")
+    same_client = first.client, msg_id + 300
+    same_msg_id = n1.clients[-1], msg_id
+    for client, new_id in same_client, same_msg_id:
+        write = n1.write_as(client, new_id)
+        await n1.succeeds(write, because="it is a new request")
         await n1.reads(write.value, because="that write was a new request")

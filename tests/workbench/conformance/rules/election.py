@@ -110,6 +110,7 @@ async def one_vote_in_a_term(n1: Script) -> None:
             await n1.votes_for("n2", term)
         for _ in range(2):  # a refusal must not change the vote
             await n1.refuses("n3", term, because=f"n1 has voted for n2 in term {term}")
+
     for term in range(1100, 2100, 100):
         replies = await asyncio.gather(n1.request_vote("n2", term), n1.request_vote("n3", term))
         votes = [reply for reply in map(n1.replied, replies) if reply.body["vote_granted"]]
@@ -159,7 +160,8 @@ async def candidate_campaigns_again(n1: Script) -> None:
 async def campaigning_resets_the_timer(n1: Script) -> None:
     """Starting an election resets the election timer, which gives the votes time to arrive."""
     with given():
-        first, second = (await n1.campaigns())["n2"], (await n1.campaigns())["n2"]
+        first = (await n1.campaigns())["n2"]
+        second = (await n1.campaigns())["n2"]
     if second.time - first.time < 0.8 * MIN_TIMEOUT:
         raise Stopped("failed", "Expected an election timeout between two elections.", second)
 
@@ -175,7 +177,8 @@ async def timeouts_are_random(n1: Script) -> None:
     with given():
         last = (await n1.campaigns())["n2"]
         for _ in range(12):
-            previous, last = last, (await n1.campaigns())["n2"]
+            previous = last
+            last = (await n1.campaigns())["n2"]
             waits.append(last.time - previous.time)
             if max(waits) > 1.125 * min(waits):
                 return

@@ -263,13 +263,16 @@ async def follower_reports_only_what_matches(n1: Script) -> None:
             return
         second = n1.replied(await n1.append_entries("n2", 100, prev=[100, 100], entries=[100]))
         third = n1.replied(await n1.append_entries("n3", term=200, prev=[100]))
+
     origin = first.body["match_index"] - 2
     if second.body["success"] and second.body.get("match_index") != origin + 3:
         raise n1.violation(f"Expected match_index={origin + 3}: one more entry matches.", second)
     if third.body["success"] and (third.body.get("match_index") or origin) > origin + 1:
         text = f"Expected match_index={origin + 1}: n3 may have only the first entry."
         raise n1.violation(text, third)
-    if origin != (start := n1.dialect.log_start.at) and not n1.adapter.path:
+
+    start = n1.dialect.log_start.at
+    if origin != start and not n1.adapter.path:
         raise refusal(
             f"The peers would send match_index={start + 2}, the index of the message's last entry. "
             "If n1 means something else by it, have an adapter's to_node change theirs.",
@@ -452,14 +455,14 @@ async def leader_names_the_previous_entry(n1: Script) -> None:
         await n1.accepts("n2", term=200, entries=[100, 200])
     await n1.elect()
     await n1.retry_while_refused(n1.write())
-    terms = {1: 100, 2: 200}
+    inherited_terms = {1: 100, 2: 200}  # by index
+
+    def has_wrong_term(append: Append) -> bool:
+        expected = inherited_terms.get(append.prev_index, n1.term)
+        return append.prev_index > 0 and append.body["prev_log_term"] != expected
+
     await n1.never(
-        lambda: (
-            append
-            for append in n1.appends
-            if append.prev_index
-            and append.body["prev_log_term"] != terms.get(append.prev_index, n1.term)
-        ),
+        lambda: filter(has_wrong_term, n1.appends),
         "such prev_log_term",
         f"n1's log has one entry of term 100, one of term 200, and then those of term {n1.term}",
     )
@@ -473,11 +476,13 @@ async def leader_sends_entries_as_they_are(n1: Script) -> None:
     await n1.elect()
     with given():
         await n1.replicates(n1.write(), "n3")
+
     for append in n1.appends:
-        terms = [*map(n1.dialect.term_of, append.body["entries"])]
-        expected = [100, 200, *[n1.term] * append.last_index][append.prev_index : append.last_index]
-        if any(term not in (other, None) for term, other in zip(terms, expected, strict=True)):
-            raise n1.violation(f"Expected entries with the terms {expected}.", append)
+        log = [100, 200] + [n1.term] * append.last_index
+        expected = log[append.prev_index : append.last_index]
+        for entry, term in zip(append.body["entries"], expected, strict=True):
+            if n1.dialect.term_of(entry) not in (term, None):
+                raise n1.violation(f"Expected entries with the terms {expected}.", append)
 
 
 @rule(3, "5.3")
@@ -501,7 +506,8 @@ async def next_index_stays_in_range(n1: Script) -> None:
     with given():
         await n1.accepts("n2", term=100, entries=[100])
     await n1.elect(followers=["n2"])
-    await n1.retry_while_refused(write := n1.write())
+    write = n1.write()
+    await n1.retry_while_refused(write)
     await n1.wait(lambda: len(n1.unanswered) >= 4, n1.watch_time)
     n1.answers = lambda append: True
     n1.release("n3")
@@ -533,7 +539,8 @@ async def later_leader_deposes(n1: Script) -> None:
 async def later_candidate_deposes(n1: Script) -> None:
     """A leader that adopts a candidate's later term becomes a follower."""
     await n1.elect()
-    reply = await n1.request_vote("n2", term=100, log=await n1.cut_off("n2"))
+    log = await n1.cut_off("n2")
+    reply = await n1.request_vote("n2", term=100, log=log)
     if reply and reply.term == 100:  # it may also ignore the candidate (section 6)
         await n1.has_stepped_down("n1 has moved to term 100, which it has not won")
 
@@ -544,7 +551,8 @@ async def refused_candidate_deposes(n1: Script) -> None:
     await n1.elect()
     with given():
         await n1.replicates(n1.write(reaching=["n2"]), "n2")
-    reply = await n1.request_vote("n3", term=100, log=await n1.cut_off("n3"))
+    log = await n1.cut_off("n3")
+    reply = await n1.request_vote("n3", term=100, log=log)
     if reply and reply.term == 100:
         await n1.has_stepped_down("n1 has moved to term 100, which it has not won")
 
@@ -598,7 +606,8 @@ async def deposed_leader_campaigns(n1: Script) -> None:
     """A leader that has stepped down has an election timer again."""
     await n1.elect(followers=["n3"])
     with given():
-        n1.depose(await n1.sends_to("n2"), term=100)
+        append = await n1.sends_to("n2")
+        n1.depose(append, term=100)
     await n1.campaigns()
 
 
@@ -612,15 +621,20 @@ async def lead_and_lose(n1: Script, length: int, *, is_reply_delayed: bool = Fal
     def completes_the_log(append: Append) -> bool:
         return append.dest == "n2" and n1.matches(append) and append.last_index >= length
 
+    def is_delayed(append: Append) -> bool:
+        return is_reply_delayed and completes_the_log(append)
+
     with given():
         await n1.accepts("n7", term=100, entries=[100] * length)
     n1.logs["n2"] = [100] * (length - 1)
     await n1.elect(followers=[])
-    n1.answers = lambda a: a.dest == "n2" and not (is_reply_delayed and completes_the_log(a))
+
+    n1.answers = lambda append: append.dest == "n2" and not is_delayed(append)
     n1.release("n2")
     await n1.wait_in_term(lambda: any(map(completes_the_log, n1.appends)))
     await n1.extends_its_log(length)  # n1 may keep count only of the entries of its own term
     await n1.pause()
+
     old_log = n1.logs["n2"]
     with given():
         await n1.accepts("n3", term=200, entries=[200], commit=1)

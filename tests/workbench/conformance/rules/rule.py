@@ -30,7 +30,8 @@ class Rule(NamedTuple):
     @property
     def paragraphs(self) -> list[str]:
         """The rule, and then any hints."""
-        return [" ".join(text.split()) for text in str(inspect.getdoc(self.test)).split("\n\n")]
+        docstring = str(inspect.getdoc(self.test))
+        return [" ".join(paragraph.split()) for paragraph in docstring.split("\n\n")]
 
 
 DEFINED: list[Rule] = []  # each module adds its tests in order
