@@ -6,7 +6,7 @@ import argparse
 import secrets
 import shlex
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
@@ -59,16 +59,17 @@ Test a whole cluster next."""
 def main(argv: list[str]) -> int:
     """Runs the tests, prints their results, and returns the exit status."""
     options, adapter, rules, only = _parse(argv)
-    console, next_report = Console(), monotonic()
+    console = Console()
+    last_report = monotonic()
     count = "1 test" if len(rules) == 1 else f"{len(rules)} tests"
     what = f"{count} ({only} and those that it relies on)" if only else count
     console.print(f"Running {what} on {options.bin}, --seed {options.seed}")
     console.flush()
 
     def on_progress(done: int) -> None:
-        nonlocal next_report
-        if monotonic() > next_report + console.progress_interval:
-            next_report = monotonic()
+        nonlocal last_report
+        if monotonic() > last_report + console.progress_interval:
+            last_report = monotonic()
             console.progress(f"{done} of {count} finished")
 
     outcomes = run_tests(rules, options, adapter, on_progress)
@@ -80,6 +81,32 @@ def main(argv: list[str]) -> int:
 
 def _parse(argv: list[str]) -> tuple[Options, Adapter, list[Rule], str | None]:
     """Returns the options, the adapter, the tests to run, and the name given with --test."""
+    parser = _make_parser()
+    split = flags.end_of_flags(argv)
+    args = parser.parse_args(argv[:split])
+
+    if args.test:
+        rules = _with_prerequisites(args.test, parser)
+    else:
+        rules = [rule for rule in RULES if rule.chapter <= args.chapter]
+
+    options = Options(
+        bin=flags.executable(args.bin, parser),
+        args=tuple(argv[split + 1 :]),
+        node_count=1,
+        concurrency=1,
+        seed=args.seed,
+        simulate=args.simulate,
+        data_dirs=True,
+    )
+    try:
+        adapter = Adapter(args.adapter)
+    except AdapterError as error:
+        parser.exit(flags.CRASH_STATUS, f"{error}\n")
+    return options, adapter, rules, args.test
+
+
+def _make_parser() -> flags.Parser:
     parser = flags.Parser(
         prog="maelstrom conformance",
         usage="maelstrom conformance --bin FILE [OPTIONS] [-- NODE_ARGS]",
@@ -112,29 +139,20 @@ def _parse(argv: list[str]) -> tuple[Options, Adapter, list[Rule], str | None]:
         metavar="N",
         help="with --simulate, the same seed gives the same run (default: chosen at random)",
     )
-    split = flags.end_of_flags(argv)
-    args = parser.parse_args(argv[:split])
-    rules = [rule for rule in RULES if rule.chapter <= args.chapter]
-    if args.test:
-        by_name = {rule.name: rule for rule in RULES}
-        if not (only := by_name.get(args.test.replace("_", "-"))):
-            similar = ", ".join(get_close_matches(args.test, by_name, cutoff=0))
-            parser.error(f"there is no test named {args.test!r}; did you mean {similar}?")
-        earlier = RULES[: RULES.index(only)]
-        rules = [*(rule for rule in earlier if rule.is_prerequisite), only]
-    options = Options(
-        bin=flags.executable(args.bin, parser),
-        args=tuple(argv[split + 1 :]),
-        node_count=1,
-        concurrency=1,
-        seed=args.seed,
-        simulate=args.simulate,
-        data_dirs=True,
-    )
-    try:
-        return options, Adapter(args.adapter), rules, args.test
-    except AdapterError as error:
-        parser.exit(flags.CRASH_STATUS, f"{error}\n")
+    return parser
+
+
+def _with_prerequisites(name: str, parser: flags.Parser) -> list[Rule]:
+    """Returns the test with this name, after its prerequisites. Exits if there is no such test."""
+    by_name = {rule.name: rule for rule in RULES}
+    chosen = by_name.get(name.replace("_", "-"))
+    if chosen is None:
+        similar = ", ".join(get_close_matches(name, by_name, cutoff=0))
+        parser.error(f"there is no test named {name!r}; did you mean {similar}?")
+
+    earlier = RULES[: RULES.index(chosen)]
+    prerequisites = [rule for rule in earlier if rule.is_prerequisite]
+    return [*prerequisites, chosen]
 
 
 def _report(
@@ -144,9 +162,9 @@ def _report(
     problems = [rule for rule, outcome in outcomes.items() if outcome.result != "passed"]
     # A test may be undecided only because of the bug that fails another.
     problems.sort(key=lambda rule: outcomes[rule].result == "undecided")
-    if problems and (first := outcomes[problems[0]]).result == "unsupported":
+    if problems and outcomes[problems[0]].result == "unsupported":
         console.print("\nThis program cannot be tested.\n", RED)
-        console.print("\n\n".join(filter(None, _refusal(first, adapter))))
+        console.print(_join_paragraphs(_refusal(outcomes[problems[0]], adapter)))
         return flags.CRASH_STATUS
 
     console.print("\n".join(["", *_counts(rules, outcomes), ""]))
@@ -154,20 +172,36 @@ def _report(
         console.print("All tests passed.", GREEN)
         console.print(NO_PROOF)
         return 0
-    rule, *others = problems
-    if refused := next((each for each in others if outcomes[each].result == "unsupported"), None):
+
+    first, *others = problems
+    _report_others(console, others, outcomes, adapter)
+
+    outcome = outcomes[first]
+    is_failure = outcome.result != "undecided"
+    console.print(f"{TITLES[outcome.result]}: {first.name}\n", RED if is_failure else YELLOW)
+    console.print(_join_paragraphs(_details(first, outcome, options, adapter)))
+    return 1 if is_failure else 2
+
+
+def _report_others(
+    console: Console, others: Sequence[Rule], outcomes: Outcomes, adapter: Adapter
+) -> None:
+    """Prints the problems after the first: why some tests could not run, and a list of the rest."""
+    refused = [rule for rule in others if outcomes[rule].result == "unsupported"]
+    if refused:
         console.print("Some tests could not be run.\n", YELLOW)
-        console.print("\n\n".join(filter(None, _refusal(outcomes[refused], adapter))) + "\n")
-        others = [each for each in others if outcomes[each].result != "unsupported"]
-    if others:
+        console.print(_join_paragraphs(_refusal(outcomes[refused[0]], adapter)) + "\n")
+
+    rest = [rule for rule in others if rule not in refused]
+    if rest:
         console.print(
             "One bug can fail several tests, so fix the first failure, below. The others:"
         )
-        console.print("".join(f"  {_summary(each, outcomes[each])}\n" for each in others))
-    is_failure = first.result != "undecided"
-    console.print(f"{TITLES[first.result]}: {rule.name}\n", RED if is_failure else YELLOW)
-    console.print("\n\n".join(filter(None, _details(rule, first, options, adapter))))
-    return 1 if is_failure else 2
+        console.print("".join(f"  {_summary(rule, outcomes[rule])}\n" for rule in rest))
+
+
+def _join_paragraphs(paragraphs: Iterable[str]) -> str:
+    return "\n\n".join(paragraph for paragraph in paragraphs if paragraph)
 
 
 def _refusal(outcome: Outcome, adapter: Adapter) -> Iterator[str]:
@@ -196,8 +230,11 @@ def _counts(rules: Sequence[Rule], outcomes: Outcomes) -> Iterator[str]:
             for rule in rules
             if rule.chapter == chapter
         )
-        rest = "".join(f", {results[r]} {r}" for r in ("undecided", "not run") if results[r])
-        yield f"Chapter {chapter}: {results['passed']} of {results.total()} passed{rest}"
+        line = f"Chapter {chapter}: {results['passed']} of {results.total()} passed"
+        for result in "undecided", "not run":
+            if results[result]:
+                line += f", {results[result]} {result}"
+        yield line
 
 
 def _summary(rule: Rule, outcome: Outcome) -> str:
@@ -215,14 +252,23 @@ def _details(rule: Rule, outcome: Outcome, options: Options, adapter: Adapter) -
     yield outcome.transcript
     yield outcome.text
     if outcome.result == "failed":
-        yield fill(" ".join([*hints, *[TUTORIAL_FAILS] * rule.tutorial_fails]), WIDTH)
-    command = [launcher(), "conformance", "--bin", shown_path(options.bin), "--test", rule.name]
-    command += ["--adapter", str(adapter.path)] if adapter.path else []
-    command += ["--simulate", "--seed", str(options.seed)] if options.simulate else []
-    command += ["--", *options.args] if options.args else []
+        if rule.tutorial_fails:
+            hints.append(TUTORIAL_FAILS)
+        yield fill(" ".join(hints), WIDTH)
     if outcome.files:
         yield _save(outcome)
-    yield f"To run this test again:\n{shlex.join(command)}"
+    yield f"To run this test again:\n{_command_for(rule, options, adapter)}"
+
+
+def _command_for(rule: Rule, options: Options, adapter: Adapter) -> str:
+    command = [launcher(), "conformance", "--bin", shown_path(options.bin), "--test", rule.name]
+    if adapter.path:
+        command += ["--adapter", str(adapter.path)]
+    if options.simulate:
+        command += ["--simulate", "--seed", str(options.seed)]
+    if options.args:
+        command += ["--", *options.args]
+    return shlex.join(command)
 
 
 def _save(outcome: Outcome) -> str:
