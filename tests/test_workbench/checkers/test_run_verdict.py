@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from support.findings import codes
+from support.findings import codes, find
 from support.simulated import ECHO, findings, problems, simulate
 from workbench import workloads
 from workbench.cli.check import check_path
+from workbench.clock import Interrupted
 from workbench.model import edn
 from workbench.model.edn import Keyword
 from workbench.report.summary import results_map
@@ -138,3 +139,15 @@ def test_any_json_in_a_reply_can_be_checked(
         accepts_any_value = workload in ("echo", "unique-ids", "lin-kv")
         assert accepts_any_value or "malformed-reply" in codes(explanation)
         assert not capsys.readouterr().err
+
+
+def test_an_interrupted_analysis_is_unknown(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*args: object) -> None:
+        raise Interrupted("SIGINT")
+
+    run = simulate(tmp_path, ECHO, "-w echo --time-limit 1")
+    monkeypatch.setattr("workbench.run.runner.check_history", interrupt)
+    find(findings(run), "interrupted", case="analysis", by="SIGINT")
+    assert run.valid is None

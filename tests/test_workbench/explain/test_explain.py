@@ -17,7 +17,7 @@ from workbench.cli import flags
 from workbench.clock import SECOND
 from workbench.explain import explain, node_bugs, outcomes, timeouts
 from workbench.model import journal
-from workbench.model.edn import keyed
+from workbench.model.edn import Keyword, keyed
 from workbench.model.finding import Finding
 from workbench.model.history import Op
 from workbench.model.journal import Envelope, Journal
@@ -55,6 +55,21 @@ def test_node_is_not_blamed_for_an_undelivered_request(lost: str, tmp_path: Path
     metadata = Metadata(unanswered=[timeout], violation=Finding("invalid-json"))
     run = Record(options(2), tmp_path, [], Journal(sent), metadata)
     assert not timeouts.unanswered_requests(run)
+
+
+def test_a_request_in_flight_explains_a_timeout(tmp_path: Path) -> None:
+    request = Envelope(0, "c9", "n0", 10, "cas", '{"msg_id": 5}', [2 * SECOND], msg_id=5)
+    metadata = Metadata(unanswered=[RequestTimeout(SECOND, 0, {"n0": Pipes()})])
+    run = Record(options(1), tmp_path, [], Journal([request]), metadata)
+    find(timeouts.traced_request(run), "node-unavailable", case="undelivered")
+
+
+def test_a_paused_node_is_not_blamed_for_its_unread_stdin(tmp_path: Path) -> None:
+    request = Envelope(0, "c9", "n0", 10, "cas", '{"msg_id": 5}', [10], msg_id=5)
+    metadata = Metadata(unanswered=[RequestTimeout(SECOND, 0, {"n0": Pipes(unread_since=5)})])
+    pause = Op("nemesis", "info", "start-pause", {"n0": Keyword("paused")}, 5, 0)
+    run = Record(options(1), tmp_path, [pause], Journal([request]), metadata)
+    find(timeouts.traced_request(run), "node-unavailable", case="paused")
 
 
 def test_unread_stdin_is_reported_with_the_time_of_the_last_read(tmp_path: Path) -> None:

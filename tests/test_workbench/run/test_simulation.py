@@ -333,6 +333,11 @@ def test_program_may_exit_after_main(tmp_path: Path) -> None:
     assert ends(run) and not problems(run)
 
 
+def test_a_handler_that_exits_aborts_the_run(tmp_path: Path) -> None:
+    run = simulate(tmp_path, "node.on('echo', lambda msg: sys.exit(3))", "-w echo")
+    find(problems(run), "node-exited", error="SystemExit: 3")
+
+
 def test_ctrl_c_interrupts_a_handler_that_never_returns(tmp_path: Path) -> None:
     program = f"import os\n{ECHO}    os.kill(os.getpid(), 2)\n    while True: pass"
     run = simulate(tmp_path, program, "-w echo")
@@ -343,6 +348,7 @@ NOT_NODES: dict[str, tuple[Code, dict[str, Any]]] = {
     "while True: input()": ("cannot-simulate", {"case": "no-node-py"}),
     "from node import Node; Node()": ("node-exited", {"status": 0}),
     "import node; raise SystemExit(3)": ("node-exited", {"status": 3}),
+    "import node; raise SystemExit('no')": ("node-exited", {"error": "no"}),
     "import node; 1 / 0": ("node-exited", {"error": "ZeroDivisionError: division by zero"}),
     "#!/bin/sh\nexec node": ("cannot-simulate", {"case": "not-python"}),
     "#!/usr/bin/env python3\nif:": ("cannot-start", {"error": "invalid syntax (program, line 2)"}),

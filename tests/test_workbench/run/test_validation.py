@@ -15,6 +15,7 @@ import pytest
 from support import ROOT
 from support.findings import find, matches, saved_findings
 from support.protocol import LINES, message, validate
+from support.simulated import problems, simulate
 from support.terminal import maelstrom, runnable
 from workbench.cli import main as cli
 from workbench.clock import SECOND
@@ -112,6 +113,17 @@ def test_bad_line_is_reported(line: bytes, code: Code, fields: dict[str, Any]) -
     find([validate(line)], code, nodes=["n0"], **fields)
 
 
+def test_json_that_is_too_deep_to_parse_is_reported() -> None:
+    assert validate(b"[" * 1_000_000).details["error"]
+
+
+@pytest.mark.parametrize("reply", [{"type": "hello"}, {"type": "error", "code": 11}])
+def test_a_wrong_reply_to_init_aborts_the_run(reply: dict[str, Any], tmp_path: Path) -> None:
+    program = f"node.reply = lambda msg, body: Node.reply(node, msg, {reply})"
+    run = simulate(tmp_path, program, "-w echo")
+    find(problems(run), "malformed-reply", case="wrong-type", expected_type="init_ok")
+
+
 def test_paused_node_may_reply_late_but_not_to_the_init_client() -> None:
     assert matches(
         validate(message("c1", src="n1"), "n1"), "late-reply-after-pause", severity="note"
@@ -169,6 +181,7 @@ def test_node_that_blocks_on_a_request_is_reported(
     chain = find(saved_findings(tmp_path), "stdin-unread", case="waiting").details["chain"]
     assert {link["peer"] for link in chain} == peers
     assert chain[-1]["answered"] == is_answered
+    assert all('"read"' in link["request"] for link in chain)
 
 
 def test_a_deadlock_is_not_blamed_on_waiting_if_the_peer_has_logged_an_error(

@@ -461,3 +461,16 @@ def test_the_output_says_if_a_counterexample_is_off_target_or_not_minimal(
     _searching, heading, _counterexample, caveat = console.log
     assert "failed differently" in heading
     assert "may not be minimal" in caveat
+
+
+def test_the_finding_says_how_a_trial_differs_from_the_test(tmp_path: Path) -> None:
+    test = options_for("echo", "-w echo")
+    trial = replace(test, node_count=1, latency=50, latency_dist="uniform")
+    example = fake_counterexample(1)._replace(options=trial, description="Stale read\nof key 0")
+    assert driver._finding(example, Record(test, tmp_path)).details == {
+        "case": "unknown",
+        "output": "Stale read",
+        "node_count": [1, test.node_count],
+        "latency": [50, test.latency],
+        "latency_dist": ["uniform", test.latency_dist],
+    }

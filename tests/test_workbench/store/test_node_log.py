@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from support.findings import matches
 from support.simulated import ECHO, simulate
+from workbench.model.protocol import Aborted
 from workbench.store import node_log
 
 LOGGING_NODE = 'print("early", file=sys.stderr)' + ECHO
@@ -43,3 +45,13 @@ def test_the_final_output_is_the_last_second_since_the_last_mark(
     log.close()
     (tmp_path / "n0.log").write_text(f"{earlier}1.500  a\n2.000  b\n")
     assert log.final_output() == ["a", "b"]
+
+
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no /dev/full")
+def test_a_full_disk_aborts_the_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node_log, "now", lambda: 0)
+    path = tmp_path / "n0.log"
+    path.symlink_to("/dev/full")
+    with pytest.raises(Aborted) as caught:
+        node_log.NodeLog(tmp_path, "n0").started()
+    assert matches(caught.value.finding, "write-failed", file=str(path))
