@@ -942,8 +942,8 @@ TIME_SLICE = 0.01  # for applying entries, or for serving reads, in one turn
 ROUND_TRIPS_PER_TIMEOUT = 2
 HEARTBEATS_PER_TIMEOUT = 3
 UPDATES_PER_TIMEOUT = 40  # at most, to a follower whose reply is pending
-MAX_RAISE = 4  # one slow reply multiplies it by at most this
-DECAY = 0.98  # each commit multiplies it by this
+MAX_RAISE = 4  # the largest factor by which one slow reply raises the timeout
+DECAY = 0.98  # the factor by which each commit lowers it
 
 # In characters, like MESSAGE_SIZE
 SEND_WINDOW = 32_000  # a follower gets more data only while less than this is in flight to it
@@ -1587,8 +1587,7 @@ class Forwarder:
         """Takes some waiting requests. A retry whose reply this node has gets that reply now."""
         reads, writes, size = [], [], 0
         while self.waiting and size < BATCH_SIZE:
-            _arrived_at, request = self.waiting.popleft()
-            client, op, digest, request_size = request
+            _, (client, op, digest, request_size) = self.waiting.popleft()
             if digest is None:
                 reads.append((client, op))
             elif res := self.server.sessions.cached_reply(digest):
@@ -1646,11 +1645,7 @@ class Sessions:
         self.evicted_index = evicted_index  # of the last reply that was evicted
 
     def cached_reply(self, digest: str) -> Body | None:
-        if digest not in self.replies:
-            return None
-        _index, text = self.replies[digest]
-        reply: Body = json.loads(text)
-        return reply
+        return json.loads(self.replies[digest][1]) if digest in self.replies else None
 
     def reply_if_copy(self, digest: str, checked_index: int) -> Body | None:
         """Returns the reply for a request that may have been applied before; None if it is new."""
@@ -2217,7 +2212,7 @@ def transact(state: Map, txn: list[Any]) -> tuple[Map, Body]:
     """
     map = state.map
     results = []
-    size = 0  # of what the transaction has read or will return
+    size = 0  # of the results, and of the lists that were appended to
     for f, k, v in txn:
         if f == "r":
             v = map.get(k)
@@ -2416,7 +2411,7 @@ def parse_request(msg: Message) -> Request:
 
 
 def parse_op(body: Body) -> Body:
-    """Returns a request's type, msg_id and FIELDS. Raises error 12 for a missing or bad field."""
+    """Returns the body without unknown fields. Raises error 12 if a field is missing or invalid."""
     op = {"type": body["type"], "msg_id": body.get("msg_id")}
     for name in FIELDS[body["type"]]:
         if name not in body:
