@@ -8,7 +8,16 @@ import pytest
 
 from support.histories import events
 from workbench.model.edn import Keyword
-from workbench.model.history import HistoryError, by_key, completed_operations, operations, shorten
+from workbench.model.history import (
+    HistoryError,
+    Op,
+    Partition,
+    by_key,
+    completed_operations,
+    operations,
+    partitions,
+    shorten,
+)
 
 
 def test_pairs_invocations_with_completions() -> None:
@@ -69,3 +78,15 @@ def test_splits_a_history_by_key() -> None:
 def test_shorten_elides_the_middle() -> None:
     assert shorten("0123456789", 10) == "0123456789"
     assert shorten("0123456789", 9) == "012345…89"
+
+
+def test_partitions_are_decoded_wherever_the_history_ends() -> None:
+    grudge = {"n0": {"n1"}}
+    events = [
+        Op("nemesis", "info", "start-partition", Keyword("one"), 10, 0),
+        Op("nemesis", "info", "start-partition", [Keyword("isolated"), grudge], 11, 1),
+        Op("nemesis", "info", "stop-partition", None, 20, 2),
+    ]
+    assert list(partitions(events)) == [Partition("one", grudge, range(11, 20))]
+    assert list(partitions(events[:2])) == [Partition("one", grudge, range(0))]
+    assert list(partitions(events[:1])) == [Partition("one", {}, range(0))]

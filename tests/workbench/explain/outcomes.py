@@ -185,8 +185,8 @@ def no_majority(record: Record) -> Iterator[Finding]:
 
     blocking = [
         partition
-        for partition in partitions(record.history, record.metadata.end)
-        if not _allows_majority(partition.grudge, options.node_ids)
+        for partition in partitions(record.history)
+        if partition.period and not _allows_majority(partition.grudge, options.node_ids)
     ]
     periods = [partition.period for partition in blocking]
     if any(_has_success_within(record, period) for period in periods):
@@ -226,7 +226,7 @@ def no_link_cut(record: Record) -> Iterator[Finding]:
     if "partition" not in options.nemesis or record.metadata.early_end:
         return
     kinds = set()
-    for partition in partitions(record.history, record.metadata.end):
+    for partition in partitions(record.history):
         if any(partition.grudge.values()):
             return
         kinds.add(partition.kind)

@@ -310,7 +310,7 @@ class Fault(NamedTuple):
 class Partition(NamedTuple):
     kind: str  # such as "majority"
     grudge: Mapping[str, Collection[str]]  # for each node, the peers that it cannot hear
-    period: range  # ns
+    period: range  # ns; empty if the history ends before the partition does
 
 
 def fault_events(events: Iterable[Op]) -> Iterator[FaultEvent]:
@@ -335,13 +335,17 @@ def fault_spans(events: Iterable[Op], until: int) -> Iterator[Fault]:
     yield from active.values()
 
 
-def partitions(events: Iterable[Op], until: int) -> Iterator[Partition]:
-    """Like `fault_spans`, for the partitions in a run of the workbench."""
-    for fault in fault_spans(events, until):
-        if fault.name == "partition":
-            kind: Keyword = fault.request.value
+def partitions(events: Iterable[Op]) -> Iterator[Partition]:
+    """Yields the partitions in a run of the workbench."""
+    for fault in fault_spans(events, until=0):
+        if fault.name != "partition":
+            continue
+        kind: Keyword = fault.request.value
+        if fault.result is fault.request:  # a truncated history may lack the second event
+            grudge = {}
+        else:
             _isolated, grudge = fault.result.value
-            yield Partition(kind.name, grudge, range(fault.result.time, fault.end))
+        yield Partition(kind.name, grudge, range(fault.result.time, fault.end))
 
 
 def fault_free_periods(
