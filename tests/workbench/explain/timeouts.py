@@ -80,7 +80,7 @@ def traced_request(record: Record) -> Iterator[Finding]:
     route = _route(record, call.request, timeout.time)
     is_forwarded = len(route) > 1
     cause = None if unanswered_requests(record) else _cause(record, timeout, call.request)
-    # Give one account: the route of a forwarded request already shows the reply that it stalled on.
+    # The route of a forwarded request already shows the reply after which its handler stalled.
     if cause and not (is_forwarded and cause.code == "stalled-handler"):
         yield replace(_check_logs(record, cause), severity="note")
         if cause.code in ("node-unavailable", "stalled-handler"):  # the request went no further
@@ -91,7 +91,11 @@ def traced_request(record: Record) -> Iterator[Finding]:
 def _clearest_timeout(
     record: Record, silent: Mapping[str | None, set[str]]
 ) -> tuple[RequestTimeout, Call]:
-    """Prefers a silent node, while it ran, and then a payload that is hard to confuse."""
+    """Chooses the timeout to trace.
+
+    The best is at a silent node that was neither down nor paused. Among equals, the rarest payload
+    wins, because the messages that carry it are the hardest to confuse with others.
+    """
     requests = (message for message in record.messages if record.is_client(message.src))
     counts = Counter(request.payload for request in requests)
 
@@ -212,17 +216,11 @@ def _cause(record: Record, timeout: RequestTimeout, request: Envelope) -> Findin
         or _unavailable_node(record, timeout, request)
         or _stalled_handler(record, timeout, request)
     )
-    if not cause:
-        return None
+    if not cause or cause.code not in ("stdin-unread", "stalled-handler"):
+        return cause
 
     # Any later reply shows that a node reads again, but not that a stalled handler went on.
-    calls: Iterable[Call]
-    if cause.code == "stdin-unread":
-        calls = record.calls.values()
-    elif cause.code == "stalled-handler":
-        calls = [record.calls[request.id]]
-    else:
-        return cause
+    calls = record.calls.values() if cause.code == "stdin-unread" else [record.calls[request.id]]
     if replied_at := _next_reply(record, request.dest, calls, timeout.time):
         return _silence(record, timeout, request, replied_at)
     return cause
@@ -344,11 +342,11 @@ def _unread_stdin(record: Record, timeout: RequestTimeout, request: Envelope) ->
 def _blocked_nodes(
     record: Record, timeout: RequestTimeout, request: Envelope
 ) -> list[dict[str, Any]]:
-    """Returns a map for each node that was not reading stdin, starting at the request's receiver.
+    """Follows a chain of nodes that were not reading stdin, from the request's receiver on.
 
-    If a node is waiting for a reply from a peer, the peer is checked in the same way. Each map
-    holds the time of the node's last read, the request that the node sent at that time (if any),
-    and whether that request was answered.
+    If a node is waiting for a reply from a peer, the peer is checked next. Each item holds the time
+    of a node's last read, the request that the node sent at that time (if any), and whether that
+    request was answered.
     """
     arrival = request.received_at[0] if request.received_at else timeout.time
     chain: dict[str, dict[str, Any]] = {}
@@ -423,9 +421,9 @@ def _has_other_request(
     since = request.sent_at - client_timeout  # earlier requests have timed out
     for call in record.calls.values():
         other = call.request
-        if other is request or other.dest != request.dest or not record.is_client(other.src):
-            continue
-        if since < other.sent_at <= until and not call.is_answered(request.sent_at):
+        is_to_same_node = other.dest == request.dest and record.is_client(other.src)
+        is_pending = since < other.sent_at <= until and not call.is_answered(request.sent_at)
+        if is_to_same_node and is_pending and other is not request:
             return True
     return False
 
