@@ -228,19 +228,17 @@ class Register:
         self.initial = ABSENT if assumptions.initial is None else self._state(assumptions.initial)
 
         self.operations = operations(ops)
-        self.transitions: list[Transition] = []
-        self.known: list[Transition] = []  # those with a known outcome, in completion order
-        self.pending: list[Transition] = []  # those with an unknown outcome, in invocation order
-        for op in self.operations:
-            transition = self._transition(op)
-            if transition is None:
-                continue
-            self.transitions.append(transition)
-            if _is_pending(op):
-                self.pending.append(transition)
-            else:
-                self.known.append(transition)
-        self.known.sort(key=lambda transition: _end(transition.operation))
+        transitions = map(self._transition, self.operations)
+        self.transitions = [transition for transition in transitions if transition]
+        # `known` holds the operations with a known outcome, in completion order. `pending` holds
+        # those with an unknown outcome, in invocation order.
+        known = [
+            transition for transition in self.transitions if not _is_pending(transition.operation)
+        ]
+        self.known = sorted(known, key=lambda transition: _end(transition.operation))
+        self.pending = [
+            transition for transition in self.transitions if _is_pending(transition.operation)
+        ]
 
         # For each known operation: how many pending operations were invoked before it completed.
         starts = [pending.operation.invocation.index for pending in self.pending]

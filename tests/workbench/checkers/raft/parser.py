@@ -4,7 +4,7 @@ No other module depends on how an implementation spells its names. Parsing has t
 
 1. Map each field to the tutorial's name for it, ignoring case, separators and nesting.
 2. Classify each message by its fields, its type, and the request that it replies to.
-3. Search the whole run for ambiguities. Each ambiguity disables the checks that it affects.
+3. Search the whole run for ambiguities, which disable the checks that they affect.
 """
 
 from __future__ import annotations
@@ -156,10 +156,7 @@ def _normalized_messages(record: Record) -> list[Message]:
 
 
 def _normalize(envelope: Envelope) -> Message:
-    """Splits a message's fields into Raft fields and unknown fields, and lowercases its type.
-
-    If the type is that of a pre-vote, the message also gets the field "pre_vote".
-    """
+    """Splits a message's fields into Raft fields and unknown fields, and lowercases its type."""
     fields: dict[str, Any] = {}
     extras: dict[str, Any] = {}
     type_names: list[str] = []
@@ -175,8 +172,6 @@ def _normalize(envelope: Envelope) -> Message:
             extras[name] = value
 
     fields["type"] = " ".join(name for name in type_names if name)
-    if PRE_VOTE_TYPE.search(fields["type"]):
-        fields["pre_vote"] = True
     return Message(envelope, fields=fields, extras=extras)
 
 
@@ -270,6 +265,8 @@ def _classify(normalized: Sequence[Message]) -> list[Message]:
     pre_votes: set[tuple[str, str]] = set()  # (candidate, voter)
     messages = []
     for message in normalized:
+        if PRE_VOTE_TYPE.search(message.type_name):
+            message.fields["pre_vote"] = True
         shape = shapes[message.type_name]
         message.request = requests.answered_by(message)
         cls = _class_of(message, shape, requests.possibly_answered_by(message))
@@ -290,8 +287,8 @@ def _classify(normalized: Sequence[Message]) -> list[Message]:
 def _placeholder_id(messages: Sequence[Message]) -> object:
     """Returns the in_reply_to of a message that is no reply, which is usually None.
 
-    An in_reply_to of 0 is an id in some programs. Others put it in every request, so also in the
-    run's first one.
+    In some programs, an in_reply_to of 0 is an id. Others put it in every request. The run's first
+    request shows which, because it cannot be a reply.
     """
     for message in messages:
         if message.fields.keys() & REQUEST_FIELDS:
@@ -333,7 +330,7 @@ class _Requests:
         return bool(reply.envelope.in_reply_to != self._placeholder_id)
 
     def _best_fits(self, reply: Message) -> list[Message]:
-        """As in `Record.calls`, the requests that were sent to the replying node are preferred."""
+        """Returns the requests with a reply's id, preferably those sent to the replying node."""
         msg_id = str(reply.envelope.in_reply_to)
         to_any_node = self._by_id[reply.dest, msg_id]
         if _has_client_type(reply):  # a follower may have relayed the operation to the leader
@@ -362,8 +359,8 @@ def _class_of(message: Message, shape: Shape, requests: Sequence[Message]) -> ty
     # 5. Nodes also send messages that are no part of Raft, such as forwarded requests.
     if not ("term" in shape or _is_named_vote(message) or _is_named_append(message)):
         return Message
-    # 6. If a Raft omits zero values and has no ids, only its type marks a refusal as a reply:
-    # by its name, or by the results in other messages of that type.
+    # 6. In a Raft that has no ids and omits zero values, a refusal has no boolean for rule 4. It is
+    # recognized by its type's name, or by the results in other messages of that type.
     if REPLY_TYPE.search(message.type_name) or _is_shape_of_reply(shape):
         return _reply_class(message, shape)
     return _request_class(message, shape)
@@ -383,7 +380,10 @@ def _may_answer_rpc(message: Message, requests: Sequence[Message]) -> bool:
 
 
 def _request_class(request: Message, shape: Shape) -> type[Message]:
-    """The type's name takes precedence, because some programs send every field in every message."""
+    """Returns the RPC that a request belongs to, or Opaque.
+
+    The type's name takes precedence, because some programs send every field in every message.
+    """
     if _is_named_vote(request):
         return RequestVote
     if _is_named_append(request) or _has_append_fields(shape):
@@ -409,7 +409,7 @@ def _reply_class(reply: Message, shape: Shape) -> type[Message]:
         cls = AppendResult
         is_result_clear = "success" in reply.fields
 
-    # "success" may be meant for other replies of this type, and an unknown flag be the result.
+    # If only other replies of this type use "success", an unknown flag may hold this one's result.
     has_unknown_flag = any(value is True for value in reply.extras.values())
     return Opaque if has_unknown_flag and not is_result_clear else cls
 
@@ -444,8 +444,9 @@ def _has_append_fields(shape: Shape) -> bool:
 
 
 def _is_shape_of_reply(shape: Shape) -> bool:
-    has_request_fields = _has_campaign_fields(shape) or _has_append_fields(shape)
-    return bool(shape & RESULT_FIELDS) and not has_request_fields
+    if _has_campaign_fields(shape) or _has_append_fields(shape):
+        return False
+    return bool(shape & RESULT_FIELDS)
 
 
 def _fill_in_reply(reply: VoteResult | AppendResult, shape: Shape) -> None:
@@ -465,7 +466,7 @@ def _may_answer_pre_vote(vote: Message, pre_votes: set[tuple[str, str]]) -> bool
 
 
 def _with_shared_reply_types_opaque(messages: Sequence[Message]) -> list[Message]:
-    """If votes and acknowledgements share a type, only its request shows which one a reply is."""
+    """Makes a reply without a known request opaque if votes and acknowledgements share its type."""
     vote_types = {message.type_name for message in messages if isinstance(message, VoteResult)}
     ack_types = {message.type_name for message in messages if isinstance(message, AppendResult)}
     shared_types = vote_types & ack_types
@@ -531,7 +532,7 @@ def _relayed_note(requests: Sequence[Message], field: str, record: Record) -> Fi
 
 
 def _group_field_note(votes: Sequence[Message], appends: Sequence[Message]) -> Finding | None:
-    """A field that identifies a Raft group has the same value in RequestVote and AppendEntries."""
+    """A varying field may identify a Raft group if its name says so, or both RPCs share a value."""
     for name in _varying_extras(appends):
         shared_values = _values(appends, name) & _values(votes, name)
         if shared_values or GROUP_FIELD.search(name):

@@ -110,7 +110,7 @@ def _check_commit_index(record: Record, messages: Sequence[Message]) -> Iterator
     acked = defaultdict[int, dict[str, int]](dict)
     for ack, index in _acks_of_own_term(messages):
         indices = acked[ack.term]
-        # The margin allows for a commit index that counts from another origin than prev_log_index.
+        # The + 1 allows for a commit index that counts from another origin than prev_log_index.
         may_be_committed = index <= commit + 1 or ack.time <= written_at
         if may_be_committed or ack.src in indices:
             continue
@@ -162,9 +162,8 @@ def _check_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
         elif isinstance(message, RequestVote) and message.src in acks:
             ack = acks.pop(message.src)
             append = ack.request
-            is_last_from_leader = append is latest.get((ack.dest, ack.src))
             is_next_term = message.term == ack.term + 1
-            if append and is_last_from_leader and is_next_term:
+            if append and append is latest.get((ack.dest, ack.src)) and is_next_term:
                 # Until the acknowledgement arrived, the leader may have been waiting for it.
                 times = append_times[ack.term, ack.dest]
                 times = [time for time in times if time >= ack.envelope.received_at[0]]
@@ -174,8 +173,9 @@ def _check_heartbeats(messages: Sequence[Message]) -> Iterator[Finding]:
 def _check_silence(append: Message, campaign: Message, times: list[int]) -> Iterator[Finding]:
     """Checks the gap between the last AppendEntries to a follower and that follower's campaign.
 
-    `times` holds the send times of all the leader's AppendEntries. The gap is a bug only if the
-    leader kept serving other followers throughout; otherwise its process may have stalled.
+    `times` holds the send times of the leader's AppendEntries since it received that follower's
+    acknowledgement. The gap is a bug only if the leader kept serving other followers throughout;
+    otherwise its process may have stalled.
     """
     silence = campaign.time - append.time
     later = [time for time in times if time > append.time]
@@ -215,7 +215,7 @@ def _stopped_elections(record: Record, messages: Sequence[Message], led_at: int)
         if isinstance(message, RequestVote | Opaque) and not _may_be_from_leader(message)
     )
     start = max(led_at, requested_at)
-    # A node can send a request whatever the network does with it.
+    # A network fault may drop a node's requests, but does not keep the node from sending them.
     quiet = fault_free_periods(record.history, start, messages[-1].time, ignored=NETWORK_FAULTS)
     if not any(len(period) > 2 * MAX_ELECTION_TIMEOUT for period in quiet):
         return None
@@ -233,10 +233,11 @@ def _fruitless_elections(
         for message in messages
         if isinstance(message, RequestVote) and message.time > led_at
     ]
-    terms = set()
-    for campaign in campaigns:
-        if any(campaign.time in period for period in periods):
-            terms.add(campaign.term)
+    terms = {
+        campaign.term
+        for campaign in campaigns
+        if any(campaign.time in period for period in periods)
+    }
     votes = [
         message for message in messages if isinstance(message, VoteResult) and message.term in terms
     ]
@@ -286,7 +287,7 @@ def long_wait(record: Record, messages: Sequence[Message]) -> Iterator[Finding]:
 def _waits(record: Record, messages: Sequence[Message]) -> Iterator[tuple[int, int, str]]:
     """Yields (length, end, voter) for each period in which a voter took no part in Raft, in ns."""
     voters = {message.src for message in messages if isinstance(message, RequestVote)}
-    # The send times of each voter's Raft messages, and both ends of the run
+    # When each voter sent a Raft message or may have heard from a leader, and both ends of the run
     times = {voter: [record.metadata.start, messages[-1].time] for voter in voters}
     for message in messages:
         if type(message) is not Message and message.src in voters:
