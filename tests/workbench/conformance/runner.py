@@ -158,48 +158,45 @@ def _run_all(
     finished = defaultdict[Rule, dict[int, Outcome]](dict)  # by rule and the attempt's number
     decided: Outcomes = {}
 
-    def decide_or_repeat(attempt: Attempt, outcome: Outcome) -> None:
-        so_far = finished[attempt.rule]
-        so_far[attempt.number] = outcome
-        if len(so_far) % 2 == 0:
-            return  # the other attempt of the pair is still running
-
-        in_order = [so_far[number] for number in sorted(so_far)]
-        if final := _decide(in_order):
-            decided[attempt.rule] = final
-        else:
-            queue.append(attempt._replace(number=len(so_far)))
-            queue.append(attempt._replace(number=len(so_far) + 1))
-            queue.sort(key=lambda queued: unreported.index(queued.rule))
-
     folder = Path(tempfile.mkdtemp(prefix="rule-"))
     throttle = Throttle()
+
+    def has_room(running: int) -> bool:
+        """A simulation needs a core throughout, whereas a real node needs one only to start."""
+        if options.simulate:
+            return running < CORES
+        reservation = reserve_core(folder)
+        if reservation is None:
+            return False
+        reservation.close()  # the worker makes its own
+        return throttle.admit(running, False)
+
     with closing(Workers(folder, run_attempt)) as workers:
         while unreported:
-            if queue and _has_room(len(workers.running), options, folder, throttle):
+            if queue and has_room(len(workers.running)):
                 attempt = queue.pop(0)
                 workers.submit(attempt, tag=attempt)
 
             for outcome, attempt in workers.finished(POLL_SECONDS):
                 if outcome is None:
                     outcome = Outcome("undecided", attempt.dialect, WORKER_DIED)
-                decide_or_repeat(attempt, outcome)
+                so_far = finished[attempt.rule]
+                so_far[attempt.number] = outcome
+                if len(so_far) % 2 == 0:
+                    continue  # the other attempt of the pair is still running
+
+                in_order = [so_far[number] for number in sorted(so_far)]
+                if final := _decide(in_order):
+                    decided[attempt.rule] = final
+                else:
+                    queue.append(attempt._replace(number=len(so_far)))
+                    queue.append(attempt._replace(number=len(so_far) + 1))
+                    queue.sort(key=lambda queued: unreported.index(queued.rule))
             on_progress(len(decided))
 
             while unreported and unreported[0] in decided:
                 rule = unreported.popleft()
                 yield rule, decided[rule]
-
-
-def _has_room(running: int, options: Options, folder: Path, throttle: Throttle) -> bool:
-    """A simulation needs a core throughout, whereas a real node needs one only to start."""
-    if options.simulate:
-        return running < CORES
-    reservation = reserve_core(folder)
-    if reservation is None:
-        return False
-    reservation.close()  # the worker makes its own
-    return throttle.admit(running, False)
 
 
 def _decide(attempts: Sequence[Outcome]) -> Outcome | None:
@@ -272,7 +269,8 @@ def _outcome_of(error: Stopped | RunFailure, rule: Rule, script: Script, record:
     """Describes an attempt that has not passed."""
     finding = error.finding if isinstance(error, RunFailure) else None
     logged_errors = [render(logged, record) for logged in errors_in_logs(record.folder, finding)]
-    files = _collect_files(record)
+    run_files.write_journal(record)
+    files = _read_files(record)
 
     if finding and finding.code == "setup-timeout":
         verb = "restart" if script.clients else "start"
@@ -306,9 +304,8 @@ def _outcome_of(error: Stopped | RunFailure, rule: Rule, script: Script, record:
     )
 
 
-def _collect_files(record: Record) -> dict[str, bytes]:
-    """Writes the journal, and returns its contents and those of the node's log, by path."""
-    run_files.write_journal(record)
+def _read_files(record: Record) -> dict[str, bytes]:
+    """Returns the contents of the journal and of the node's log, by path."""
     paths = run_files.JOURNAL_FILE, LOG_FILE
     return {path: (record.folder / path).read_bytes() for path in paths}
 

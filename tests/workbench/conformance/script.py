@@ -471,11 +471,13 @@ class Script(Peers):
         That is a write or a no-op: the node may refuse all writes until its no-op is committed.
         """
 
-        def has_new_entry(append: Append) -> bool:
-            return append.term == self.term and append.last_index > length
+        def has_new_entry() -> bool:
+            return any(
+                append.term == self.term and append.last_index > length for append in self.appends
+            )
 
         write = self.write()
-        await self._retry_until(write, lambda: any(map(has_new_entry, self.appends)))
+        await self._retry_until(write, has_new_entry)
 
     async def sends_to(self, peer: str) -> Append:
         """The node sends the peer another append_entries."""
@@ -597,7 +599,7 @@ class Script(Peers):
         return longest.copy()
 
     def depose(self, append: Append, term: int) -> None:
-        """Rejects an append_entries from a later term. No further one is answered."""
+        """Rejects an append_entries, in a reply with a later term. No further one is answered."""
         self.term = term
         self.answers = lambda append: False
         self.reply(append, term=term, success=False, match_index=self.dialect.log_start.at)
@@ -673,14 +675,11 @@ class Script(Peers):
     def write(self, reaching: Collection[str] | None = None) -> Request:
         """Writes a new value. If `reaching` is given, only those peers get its entry."""
         request = self._request("write", "value")
-        if reaching is None:
-            return request
-
-        def may_arrive(append: Append) -> bool:
-            return append.dest in reaching or not append.index_of(request)
-
-        answers = self.answers
-        self.answers = lambda append: answers(append) and may_arrive(append)
+        if reaching is not None:
+            answers = self.answers
+            self.answers = lambda append: (
+                answers(append) and (append.dest in reaching or not append.index_of(request))
+            )
         return request
 
     def cas(self, after: Request) -> Request:
@@ -732,9 +731,7 @@ class Script(Peers):
         while now() < deadline and not self.unexpected_campaign():
             await self.wait_in_term(lambda: replies or is_done())
             is_refused = [reply.body.get("code") for reply in replies] == [UNAVAILABLE]
-            if not is_refused:
-                return
-            if await self.wait(is_done, SLACK):
+            if not is_refused or await self.wait(is_done, SLACK):
                 return
             replies.clear()
             self.send(request.client, request.body)
