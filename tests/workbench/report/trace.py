@@ -103,8 +103,9 @@ def format_failure(record: Record) -> list[str]:
 def failed_operation_trace(record: Record) -> list[Line]:
     """Returns a trace of all messages that were sent during one failed operation, which is marked.
 
-    Of the `_traceable_failures`, those that were not just rejected are preferred. Among them, this
-    picks the first whose trace fits into MAX_LINES, or else the one with the fewest messages.
+    Operations of a kind (:f) that never succeeded are preferred, and then those that were not just
+    rejected. Among the candidates, this picks the first with at most MAX_LINES messages, or else
+    the one with the fewest. A kind that possibly failed by chance gets no trace.
     """
     times = [message.sent_at for message in record.messages]
 
@@ -124,7 +125,7 @@ def failed_operation_trace(record: Record) -> list[Line]:
     if not call:
         return []
 
-    # As the witness of the first reason, the operation is never folded or omitted.
+    # A trace never folds or omits the messages that a finding cites, so cite the operation's.
     ids = [message.id for message in (call.request, call.reply) if message]
     reason = Finding("low-availability", messages=ids)
     metadata = replace(record.metadata, checker_findings=[reason])
@@ -340,15 +341,13 @@ def _elided_json(value: Any, values: Set[str]) -> str:
     if not isinstance(value, list):
         return _compact_json(value)
 
-    def is_relevant(item: Any) -> bool:
-        return not values.isdisjoint(integers_in(str(item)))
-
     parts: list[str] = []
-    for are_relevant, items in groupby(value, is_relevant):
-        if are_relevant:
-            parts.extend(map(_compact_json, items))
-        else:
+    runs = groupby(value, lambda item: values.isdisjoint(integers_in(str(item))))
+    for is_unrelated, items in runs:
+        if is_unrelated:
             parts.append("…")
+        else:
+            parts.extend(map(_compact_json, items))
     return f"[{','.join(parts)}]"
 
 
