@@ -281,14 +281,12 @@ def _event(form: Any, index: int, invocations: dict[Any, Op]) -> Op:
     default_process = index if is_transaction and is_completion else None
     process = _process(form, default_process)
 
-    if is_completion and process in invocations:
-        invocation = invocations[process]
-        f = _entry(form, "f", Keyword, default=Keyword(invocation.f)).name
-        is_ok_transaction = (type, f) == ("ok", "txn")
-        if not is_ok_transaction:
-            value = form.get(Keyword("value"), invocation.value)
-    else:
-        f = _entry(form, "f", Keyword, default=default_f).name
+    invocation = invocations.get(process) if is_completion else None
+    if invocation:
+        default_f = Keyword(invocation.f)
+    f = _entry(form, "f", Keyword, default=default_f).name
+    if invocation and Keyword("value") not in form and (type, f) != ("ok", "txn"):
+        value = invocation.value
 
     extras = {key: item for key, item in form.items() if key not in OP_FIELDS}
     return Op(
