@@ -104,7 +104,7 @@ def render_player(titles: Sequence[str], rows: Sequence[Row], instead: str = "")
 
 
 def render_label(number: int, row: Row, text: str, is_selected: bool) -> str:
-    """Renders an item of the list of steps: a radio button, followed by `text`."""
+    """Renders an item of the list of steps: the radio button #s<number>, followed by `text`."""
     checked = "checked" if is_selected else ""
     button = f'<input type="radio" name="step" id="s{number}" {checked}>'
     is_cause = any(step and step.kind in CAUSES for step in row)
@@ -112,7 +112,7 @@ def render_label(number: int, row: Row, text: str, is_selected: bool) -> str:
 
 
 def render_stage(titles: Sequence[str], rows: Sequence[Row]) -> str:
-    """Renders the state of each run's cluster after each row."""
+    """Renders the state of each run's cluster after each row, as the element #t<number>."""
     steps = [step for row in rows for step in row if step]
     log_length = max(len(view.log) for view in server_views(steps))
 
