@@ -135,7 +135,7 @@ class Clients:
         self._in_flight: dict[int, tuple[int, float]] = {}
 
     def send_requests(self) -> None:
-        """Sends a request from each idle client."""
+        """Queues a request from each idle client."""
         for client in self._idle:
             msg_id = next(self._msg_ids)
             node_id = f"n{client % self._node_count}"
@@ -144,7 +144,7 @@ class Clients:
         self._idle = []
 
     def receive_replies(self) -> Iterator[tuple[float, float]]:
-        """Handles pending replies. Yields (time sent, time received) for each served operation."""
+        """Routes pending messages. Yields (time sent, time received) for each served operation."""
         for reply in self._cluster.replies():
             received_at = time.perf_counter()
             msg_id = reply.get("in_reply_to")
@@ -281,11 +281,9 @@ def measure_snapshots(keys: int, folder: Path) -> None:
                 cluster.step()
             cluster.inbox.clear()
 
-        seconds = cluster.time - start
-        longest_ms = max(durations) * 1e3
-        elections = leader.term - term
         print(
-            f"{activity}: {seconds:.1f} s, longest turn {longest_ms:.0f} ms, {elections} elections"
+            f"{activity}: {cluster.time - start:.1f} s, "
+            f"longest turn {max(durations) * 1e3:.0f} ms, {leader.term - term} elections"
         )
 
     cluster.cut("n2")
