@@ -118,6 +118,8 @@ FINDINGS = [
     cannot_simulate("sleep", seconds=0.5),
     cannot_simulate("slow-handler", function="echo", location="echo.py:7", seconds=5.2),
     cannot_simulate("blocked-handler"),
+    cannot_simulate("wait"),
+    cannot_simulate("lock-timeout"),
     cannot_simulate("message-flood", limit=20_000),
     cannot_simulate("timer-flood", limit=20_000),
     example("unknown-operation", workload="echo", operation="[0 0 :read nil]"),

@@ -12,6 +12,7 @@ import sys
 from collections import Counter
 from itertools import pairwise
 from pathlib import Path
+from textwrap import indent
 from typing import Any
 
 import pytest
@@ -23,6 +24,7 @@ from support.terminal import ENVIRONMENT, maelstrom, runnable
 from workbench import clock
 from workbench.clock import SECOND
 from workbench.model.finding import Code
+from workbench.model.record import Record
 from workbench.run import simulation, virtual_node
 
 EVERY_FAULT = "partition,loss,duplicate,pause,clock,kill"
@@ -134,6 +136,93 @@ node.every(0.03, lambda: node.send(node.node_id, {"type": "hello"}))
     assert not problems(run) and {op.type for op in ends(run)} == {"ok"}
 
 
+def simulate_one_echo(folder: Path, code: str, blocking: bool = True) -> Record:
+    """Runs `code` in the handler of a single request, which is answered if nothing raises."""
+    program = f"""
+import queue
+from concurrent.futures import Future
+held = threading.Lock()
+held.acquire()
+
+@node.on("echo", blocking={blocking})
+def echo(msg):
+{indent(code, "    ")}
+    node.reply(msg, {{"type": "echo_ok", "echo": "x"}})
+"""
+    return simulate(folder, program, """-w echo --time-limit 1 --operations '[0 0 :echo "x"]'""")
+
+
+# Each handler, and the virtual seconds that it takes
+TIMED_LOCKS = {
+    "assert not held.acquire(timeout=0.5)": 0.5,
+    "node.after(0.2, held.release); assert held.acquire(timeout=0.5); time.sleep(1)": 1.2,
+    "node.after(0.5, held.release); held.acquire(timeout=0.5); time.sleep(1)": 1.5,
+    "node.after(0.7, held.release); assert not held.acquire(timeout=0.5); time.sleep(1)": 1.5,
+    # Losing the lock to another thread does not restart the timeout.
+    "node.after(0.2, lambda: (held.release(), held.acquire())); held.acquire(timeout=0.5)": 0.5,
+    # A timer needs the handler's lock in the very turn in which the handler's wait ends.
+    "lock = threading.Lock(); node.after(0.25, lambda: node.after(0.25, lock.acquire))\n"
+    "with lock: held.acquire(timeout=0.5)": 0.5,
+}
+
+
+@pytest.mark.parametrize("code", TIMED_LOCKS)
+def test_a_lock_times_out_in_virtual_time(code: str, tmp_path: Path) -> None:
+    run = simulate_one_echo(tmp_path, code)
+    invocation, completion = run.history
+    assert not problems(run) and completion.type == "ok"
+    assert round((completion.time - invocation.time) / SECOND, 2) == TIMED_LOCKS[code]
+
+
+@pytest.mark.parametrize("blocking", [False, True])
+@pytest.mark.parametrize(
+    "code",
+    [
+        "threading.Event().wait(0.1)",
+        "threading.Semaphore(0).acquire()",
+        "threading.Semaphore(0).acquire(timeout=0.1)",
+        "threading.Barrier(2).wait(0.1)",
+        "with (condition := threading.Condition(node.lock)): condition.wait(0.1)",
+        "queue.Queue().get(timeout=60)",
+        "queue.SimpleQueue().get(timeout=0.1)",
+        "Future().result(0.1)",
+    ],
+)
+def test_other_waits_are_refused(code: str, blocking: bool, tmp_path: Path) -> None:
+    run = simulate_one_echo(tmp_path, code, blocking)
+    find(problems(run), "cannot-simulate", nodes=["n0"], case="wait")
+
+
+def test_a_blocking_handler_cannot_catch_the_refusal(tmp_path: Path) -> None:
+    run = simulate_one_echo(tmp_path, "try: threading.Event().wait(0.1)\nexcept: return")
+    find(problems(run), "cannot-simulate", nodes=["n0"], case="wait")
+
+
+def test_only_a_blocking_handler_can_wait_for_a_lock_with_a_timeout(tmp_path: Path) -> None:
+    run = simulate_one_echo(tmp_path, "held.acquire(timeout=0.1)", blocking=False)
+    find(problems(run), "cannot-simulate", nodes=["n0"], case="lock-timeout")
+
+
+@pytest.mark.parametrize("blocking", [False, True])
+@pytest.mark.parametrize(
+    "code",
+    [
+        "assert threading.Lock().acquire(timeout=1) and not held.acquire(timeout=0)",
+        "assert node.lock.acquire(timeout=1); node.lock.release()",
+        "with (condition := threading.Condition(node.lock)): condition.notify()",
+        "event = threading.Event(); assert not event.wait(0); event.set(); assert event.wait(1)",
+        "slots = threading.Semaphore(); assert slots.acquire() and not slots.acquire(timeout=0)",
+        "items = queue.Queue(); items.put(7); assert items.get(timeout=1) == 7",
+        "items = queue.SimpleQueue[int](); items.put(7); assert items.get(timeout=1) == 7",
+        "try: queue.SimpleQueue().get(block=False)\nexcept queue.Empty: pass",
+        "future = Future(); future.set_result(7); assert future.result(1) == 7",
+    ],
+)
+def test_a_call_that_need_not_wait_works(code: str, blocking: bool, tmp_path: Path) -> None:
+    run = simulate_one_echo(tmp_path, code, blocking)
+    assert not problems(run) and [op.type for op in ends(run)] == ["ok"]
+
+
 def test_timers_follow_the_nodes_clock(tmp_path: Path) -> None:
     tick = 'node.every(0.1, lambda: node.send(node.node_id, {"type": "tick"}))'
     args = "-w echo --rate 0 --time-limit 5 --nemesis clock --nemesis-interval 1000 --seed 3"
@@ -230,7 +319,7 @@ ENDLESS: dict[str, dict[str, Any]] = {
         "function": "wait",
         "location": "program.py:7",
     },
-    "node.on('echo', lambda msg: threading.Semaphore(0).acquire(), blocking=True)": {
+    "import select; node.on('echo', lambda msg: select.select([], [], []), blocking=True)": {
         "case": "blocked-handler"
     },
     "node.every(0, lambda: None)": {"case": "timer-flood"},
@@ -297,6 +386,7 @@ def test_threads_and_sleeps_cannot_be_simulated(program: str, tmp_path: Path) ->
     find(
         problems(simulate(tmp_path, program, "-w echo")),
         "cannot-simulate",
+        nodes=["n0"],
         case=UNSUPPORTED[program],
     )
 

@@ -2,13 +2,14 @@
 
 The program must be built on node.py, and may span several files. It may use `print`, `sys.argv`,
 `time`, `random`, `secrets`, `uuid4`, `sqlite3` and locks. Only blocking handlers may sleep, and
-nothing may start a thread. Files are real, except that syncs do nothing. `datetime.now()` and
-sockets are not faked.
+nothing may start a thread, or wait for a queue or a threading.Condition. Files are real, except
+that syncs do nothing. `datetime.now()` and sockets are not faked.
 """
 
 import ast
 import io
 import os
+import queue
 import random
 import sys
 import threading
@@ -23,7 +24,7 @@ from typing import Any
 import node
 from workbench.clock import now, now_ns
 from workbench.model.protocol import Aborted
-from workbench.run.virtual_node import Lock, running_loop, sleep
+from workbench.run.virtual_node import Lock, refuse_wait, running_loop, sleep
 
 Patch = tuple[Any, str, Any]  # an object, the name of an attribute, and the replacement value
 
@@ -32,6 +33,7 @@ OVERRIDES_GLOBAL = "__constants__"
 # The originals of functions that a simulation patches.
 REAL_SEED, REAL_GLOBAL_SEED = random.Random.seed, random.seed
 REAL_START_THREAD = threading.Thread.start
+REAL_CONDITION_WAIT = threading.Condition.wait
 
 
 class Patches:
@@ -185,6 +187,28 @@ def _start_thread(thread: threading.Thread) -> None:
     REAL_START_THREAD(thread)
 
 
+def _check_wait(timeout: float | None) -> None:
+    """Aborts the run if a simulated node is about to wait in real time. A debugger may wait."""
+    would_wait = timeout is None or timeout > 0
+    if would_wait and running_loop() and not is_debugged():
+        refuse_wait()
+
+
+def _condition_wait(condition: threading.Condition, timeout: float | None = None) -> bool:
+    """Replaces Condition.wait, which Event, Semaphore, Barrier, Queue and Future use to wait."""
+    _check_wait(timeout)
+    return REAL_CONDITION_WAIT(condition, timeout)
+
+
+class _SimpleQueue(queue.SimpleQueue[Any]):
+    """Replaces SimpleQueue, which is written in C and waits without a Condition."""
+
+    def get(self, block: bool = True, timeout: float | None = None) -> Any:
+        if block and self.empty():
+            _check_wait(timeout)
+        return super().get(block, timeout)
+
+
 def _seed(rng: random.Random, a: Any = None, version: int = 2) -> None:
     """Replaces Random.seed, which by default takes its seed from the operating system."""
     REAL_SEED(rng, random.getrandbits(64) if a is None else a, version)
@@ -213,6 +237,8 @@ THREAD_PATCHES: tuple[Patch, ...] = (
 # would on one machine. Only node.now() is subject to clock skew.
 SIMULATION_PATCHES: tuple[Patch, ...] = (
     *THREAD_PATCHES,
+    (threading.Condition, "wait", _condition_wait),
+    (queue, "SimpleQueue", _SimpleQueue),
     _time_patch("sleep", sleep),
     *(_time_patch(name, now) for name in ("time", "monotonic", "perf_counter")),
     *(_time_patch(name, now_ns) for name in ("time_ns", "monotonic_ns", "perf_counter_ns")),

@@ -315,6 +315,10 @@ class SimulatedNode:
         try:
             with self._program:
                 action()
+        except Aborted as abort:
+            if abort.finding.code == "cannot-simulate" and not abort.finding.nodes:
+                abort.finding.nodes.append(self.node_id)  # a fake does not know who called it
+            raise
         except Overdue as error:
             frame = _first_user_frame(error)
             raise Aborted(

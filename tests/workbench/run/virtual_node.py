@@ -37,6 +37,19 @@ class Exited(BaseException):
     """Raised when the node exits by itself, for example after a fatal error."""
 
 
+class FreeLock(nullcontext[None]):
+    """Replaces node.lock. It is always free, because only one thread runs a node at a time."""
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        return True
+
+    def release(self) -> None:
+        pass
+
+    def _is_owned(self) -> bool:  # threading.Condition asks this of a re-entrant lock
+        return True
+
+
 class VirtualNode(Node):
     """A node with an injected clock, random generator, `write(line)` and `log(line)`.
 
@@ -60,8 +73,7 @@ class VirtualNode(Node):
         _, internal_state, _ = rng.getstate()
         first_msg_id = hash(internal_state) % 2**52
         self._msg_ids = itertools.count(first_msg_id)
-        # No lock is needed, because only one thread runs the node's code at a time.
-        self.lock = nullcontext()  # type: ignore[assignment]
+        self.lock = FreeLock()  # type: ignore[assignment]
 
     def read(self, lines: bytes) -> None:
         """Parses and handles lines of input."""
@@ -145,6 +157,7 @@ class HandlerThread:
         self.node = node
         self._loop = running_loop()
         self._replies: list[Message] = []
+        self._is_woken = False  # whether `wake` has been called since the thread last ran
         # The main thread puts False here to resume the handler, or True to kill it.
         self._resumes = SimpleQueue[bool]()
         # The handler's thread puts None here when it yields or returns. If the handler raises, the
@@ -156,7 +169,14 @@ class HandlerThread:
 
     def wake(self) -> None:
         """Schedules the thread to run in the node's next turn."""
-        self.node.defer(self.step)
+        self._is_woken = True
+        self.node.defer(self._step_if_woken)
+
+    def _step_if_woken(self) -> None:
+        # One turn can both release a lock and time out the wait for it. A second step would end
+        # the handler's next wait too.
+        if self._is_woken:
+            self.step()
 
     def kill(self) -> None:
         self._resumes.put(True)
@@ -167,6 +187,7 @@ class HandlerThread:
 
     def step(self) -> None:
         """Runs the handler until it yields or returns. Call this on the main thread."""
+        self._is_woken = False
         self._resumes.put(False)
         try:
             error = self._wait_for_yield()
@@ -192,9 +213,19 @@ class HandlerThread:
 
     # These methods run on the handler's thread.
 
-    def wait(self) -> None:
-        """Yields to the main thread until the next `step`."""
-        self._yields.put(None)
+    def wait(self, seconds: float = NEVER) -> None:
+        """Yields to the main thread until the next `step`, or for `seconds` on the node's clock."""
+        timer = None if seconds == NEVER else self.node.after(seconds, self.wake)
+        self._yield()
+        if timer:
+            timer.cancel()
+
+    def abort(self, error: Aborted) -> None:
+        """Raises an error on the main thread, where the handler's `except` cannot swallow it."""
+        self._yield(error)
+
+    def _yield(self, error: Aborted | None = None) -> None:
+        self._yields.put(error)
         is_killed = self._resumes.get()
         if is_killed:
             raise Killed
@@ -223,9 +254,15 @@ def sleep(seconds: float) -> None:
     thread = _handler_threads.get(threading.get_ident())
     if not thread:
         raise Aborted("cannot-simulate", case="sleep", seconds=float(seconds))
-    timer = thread.node.after(seconds, thread.wake)
-    thread.wait()
-    timer.cancel()
+    thread.wait(seconds)
+
+
+def refuse_wait() -> NoReturn:
+    """Aborts the run, because the node would wait in real time while virtual time stands still."""
+    error = Aborted("cannot-simulate", case="wait")
+    if thread := _handler_threads.get(threading.get_ident()):
+        thread.abort(error)
+    raise error
 
 
 class Lock:
@@ -233,7 +270,7 @@ class Lock:
 
     An ordinary handler cannot yield. If it needs a lock that a blocking handler holds, it runs that
     blocking handler until the lock is released. Any time.sleep in the blocking handler then returns
-    early.
+    early. No virtual time passes meanwhile, so such a wait cannot have a timeout.
     """
 
     def __init__(self, create_lock: Callable[[], Any] = threading.Lock) -> None:
@@ -247,15 +284,36 @@ class Lock:
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         thread = _handler_threads.get(threading.get_ident())
+        if not blocking or timeout == 0:
+            is_acquired = bool(self._lock.acquire(False))
+        elif thread:
+            is_acquired = self._acquire_by_yielding(thread, timeout)
+        else:
+            is_acquired = self._acquire_by_running_holder(timeout)
+
+        if is_acquired:
+            self._holder = thread
+        return is_acquired
+
+    def _acquire_by_yielding(self, thread: HandlerThread, timeout: float) -> bool:
+        deadline = thread.node.now() + timeout if timeout > 0 else NEVER
         while not self._lock.acquire(False):
-            if blocking and thread:
-                self._waiters.append(thread)
-                thread.wait()
-            elif blocking and self._holder:
-                self._holder.step()
-            else:
-                return bool(self._lock.acquire(blocking, timeout))
-        self._holder = thread
+            remaining = deadline - thread.node.now()
+            if remaining <= 0:
+                return False
+            self._waiters.append(thread)
+            thread.wait(remaining)
+            if thread in self._waiters:  # it was not `release` that ended the wait
+                self._waiters.remove(thread)
+        return True
+
+    def _acquire_by_running_holder(self, timeout: float) -> bool:
+        while not self._lock.acquire(False):
+            if timeout > 0 and running_loop():
+                raise Aborted("cannot-simulate", case="lock-timeout")
+            if not self._holder:
+                return bool(self._lock.acquire(timeout=timeout))
+            self._holder.step()
         return True
 
     def release(self) -> None:

@@ -222,6 +222,14 @@ TEMPLATES: dict[Code, Template] = {
             "sleep": case(
                 "it calls time.sleep({seconds:g}) outside a blocking handler", USE_TIMERS
             ),
+            "wait": case(
+                "it waits for an Event, Condition, Semaphore, Barrier, queue or Future",
+                "In a simulation, a blocking handler can wait only for node.sync_rpc, time.sleep "
+                "or a threading.Lock. Use those, or run without --simulate.",
+            ),
+            "lock-timeout": case(
+                "it waits for a lock with a timeout, outside a blocking handler", USE_TIMERS
+            ),
             "slow-handler": case(
                 "{function} at {location} did not return within {seconds:.1f} s",
                 "While a handler runs, virtual time stands still and no messages arrive. "
