@@ -440,6 +440,19 @@ def test_latest_works_without_symlink_support(
     assert "\tunknown\t" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("link", ["store/latest", "store/lin-kv/latest"])
+@pytest.mark.parametrize("other", ["counterexample", "trial"])
+def test_latest_is_the_same_run_without_its_symlink(link: str, other: str, folder: Path) -> None:
+    old, new, newest = (folder / f"store/lin-kv/2026010{day}T000000.000Z" for day in "123")
+    write_run(Record(flags.parse(RAFT), old))
+    write_run(Record(flags.parse([*RAFT, "--", "--trial"]), new))  # the node's own flag
+    if other == "trial":
+        write_run(Record(flags.parse([*RAFT, "--trial"]), newest))
+    else:
+        write_run(Record(flags.parse(RAFT), old / run_files.COUNTEREXAMPLE_FOLDER))
+    assert run_files.resolve_latest(folder / link) == new
+
+
 def test_similar_errors_in_the_logs_are_reported_once() -> None:
     logs = run_files.create_folder("echo") / "node-logs"
     (logs / "n0.log").write_text("0.1  I am well\n0.1  no Traceback\n")

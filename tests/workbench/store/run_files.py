@@ -89,9 +89,21 @@ def resolve_latest(path: Path) -> Path:
     link = next((part for part in (path, *path.parents) if part.name == "latest"), None)
     if not link or link.exists():
         return path
-    files = [*link.parent.glob("*/history.edn"), *link.parent.glob("*/*/history.edn")]
-    run = max((file.parent for file in files), key=lambda run: run.name, default=link)
-    return run / path.relative_to(link)
+
+    # A run's folder is named after its time, unlike that of its counterexample.
+    pattern = "[0-9]*T[0-9]*/history.edn"
+    files = [*link.parent.glob(pattern), *link.parent.glob(f"*/{pattern}")]
+    runs = [file.parent for file in files]
+    for run in sorted(runs, key=lambda run: run.name, reverse=True):
+        if not _is_trial(run):
+            return run / path.relative_to(link)
+    return path
+
+
+def _is_trial(folder: Path) -> bool:
+    """Whether a run had the flag --trial, with which it does not update `latest`."""
+    own_arguments, _, _node_arguments = recorded_command(folder).partition(" -- ")
+    return "--trial" in own_arguments.split()
 
 
 def drawings(folder: Path) -> list[Path]:
