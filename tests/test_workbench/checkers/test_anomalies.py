@@ -51,6 +51,14 @@ def test_checker_reports_anomaly(workload: str, example: Example) -> None:
         ("kafka", one_by_one(polled(0, '["a" 10]')), "the poll at index 0 must be a list like"),
         ("kafka", one_by_one("0 poll [[:poll]]"), "the ok poll at index 1 has no result"),
         ("kafka", one_by_one("0 poll nil"), "the ok poll at index 1 has no result"),
+        *[
+            (
+                "kafka",
+                one_by_one("0 send [[:send 1 [0 1]]]", f"0 send [[:send 1 [{offset} 2]]]"),
+                "the send at index 2 must be a list like",
+            )
+            for offset in ('"a"', "1.5", "true", "[1]")
+        ],
         ("g-set", one_by_one("0 read 7"), "the read at index 1 must be a list, not 7"),
         ("g-counter", one_by_one("0 add nil"), "the add at index 1 must add an integer, not nil"),
         ("g-set", "0 ok read 7", "process 0 completes a read at index 0 without a matching"),

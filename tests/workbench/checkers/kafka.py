@@ -219,13 +219,14 @@ def _parse_micro_ops(op: Op) -> tuple[Records, Records]:
             elif f == Keyword("poll"):
                 result = arguments[0] if arguments else None
                 for key, pairs in (result or {}).items():
-                    polled.setdefault(identity(key), []).extend(_polled_records(pairs))
+                    records = [_record(pair) for pair in pairs or []]
+                    polled.setdefault(identity(key), []).extend(records)
             else:
                 raise ValueError
     except (TypeError, ValueError, AttributeError) as error:
         raise HistoryError(
             f"the {op.f} at index {op.index} must be a list like [[:send key message]] "
-            f"or [[:poll {{key [[offset message]]}}]], not {show(op.value)}"
+            f"or [[:poll {{key [[offset message]]}}]], with integer offsets, not {show(op.value)}"
         ) from error
 
     if op.type == "ok" and _lacks_poll_result(op):
@@ -240,16 +241,15 @@ def _sent_record(result: Any) -> Record:
     """Parses the last element of a send: `[offset message]`, or only the message."""
     if not isinstance(result, list):
         return None, identity(result)
-    offset, message = result
+    return _record(result)
+
+
+def _record(pair: Any) -> Record:
+    """Parses `[offset message]`. Raises ValueError unless the offset is an integer or nil."""
+    offset, message = pair
+    if offset is not None and type(offset) is not int:
+        raise ValueError
     return offset, identity(message)
-
-
-def _polled_records(pairs: Any) -> Iterator[Record]:
-    """Parses the `[offset message]` pairs that a poll returned for one key."""
-    for offset, message in pairs or []:
-        if not isinstance(offset, int | None):
-            raise ValueError
-        yield offset, identity(message)
 
 
 def _lacks_poll_result(op: Op) -> bool:
