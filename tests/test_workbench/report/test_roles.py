@@ -33,6 +33,11 @@ SPANS = {
         "0.0  Became follower for term 1\n3.0  2026/12/22 Became leader for term 2\n",
         "follower 3 leader",
     ),
+    "a node's own lines are no marks": (
+        f"0.0  {LEADS}\n1.0  start replication\n2.0  paused\n3.0  killed\n"
+        "4.0  --- n1: paused\n5.0  resumed\n",
+        "leader 4 paused",
+    ),
     "pausing a dead node has no effect": (
         f"0.0  {KILL}\n1.0  --- n1: paused\n2.0  --- n1: resumed\n",
         "down",

@@ -65,8 +65,9 @@ def spans(log: Path, until: int) -> Iterator[Span]:
     begin = 0
     state = State(SILENT)
     role = state  # the state to return to after a pause
+    prefix = f"{node_log.MARK_PREFIX}{log.stem}: "
     for seconds, text in node_log.read(log):
-        mark = text.removeprefix(f"{node_log.MARK_PREFIX}{log.stem}: ")
+        mark = text.removeprefix(prefix) if text.startswith(prefix) else ""
         before = state
         if mark == "paused" and state.name != DOWN:
             state = State(PAUSED)
