@@ -14,6 +14,7 @@ import json
 import math
 import os
 import select
+import signal
 import subprocess
 import tempfile
 import time
@@ -36,7 +37,7 @@ from tools.world import InProcessNode
 
 WARM_UP = 0.3  # seconds from the first served operation to the start of the measurement
 CLIENT_TIMEOUT = 2.0  # seconds
-STARTUP_TIMEOUT = 30.0  # seconds to wait for the first served operation
+STARTUP_TIMEOUT = 30.0  # seconds to wait for init_ok, and again for the first served operation
 ROUNDS = 7  # a repeated measurement reports the median of this many runs
 # An operation counts as served if it succeeds (no error code), or fails because the key does not
 # exist (20) or the cas does not match (22).
@@ -61,7 +62,9 @@ class ProcessCluster:
         try:
             # Typed as Any, or mypy would require a None check on every use of a pipe.
             self._nodes: dict[str, Any] = {
-                node_id: subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=null, bufsize=0)
+                node_id: subprocess.Popen(
+                    command, stdin=pipe, stdout=pipe, stderr=null, bufsize=0, preexec_fn=os.setpgrp
+                )
                 for node_id in ids
             }
         except OSError as error:
@@ -70,20 +73,32 @@ class ProcessCluster:
 
         self._unwritten = dict.fromkeys(ids, b"")  # input that the node has not accepted yet
         self._unfinished = dict.fromkeys(ids, b"")  # output since the node's last newline
-        for node_id, node in self._nodes.items():
+        for node in self._nodes.values():
             os.set_blocking(node.stdin.fileno(), False)
+
+    def initialize(self) -> None:
+        """Sends init to each node, and waits for the replies. Exits after STARTUP_TIMEOUT."""
+        ids = list(self._nodes)
+        for node_id in ids:
             self.send("c0", node_id, {"type": "init", "node_id": node_id, "node_ids": ids})
 
-        waiting = size  # the number of nodes that have not replied to init
-        while waiting:
-            waiting -= len([*self.replies()])
+        start = time.perf_counter()
+        silent = set(ids)
+        while silent and time.perf_counter() - start < STARTUP_TIMEOUT:
+            for node_id, _reply in self.replies():
+                silent.discard(node_id)
+        if silent:
+            raise SystemExit(
+                f"{', '.join(sorted(silent))} did not reply to init within {STARTUP_TIMEOUT:g} s; "
+                "run the program with ./maelstrom test to see why"
+            )
 
     def send(self, src: str, dest: str, body: dict[str, Any], msg_id: int = 0) -> None:
         message = {"src": src, "dest": dest, "body": {**body, "msg_id": msg_id}}
         self._unwritten[dest] += json.dumps(message).encode() + b"\n"
 
-    def replies(self) -> Iterator[dict[str, Any]]:
-        """Routes pending messages, and yields the bodies of those addressed to clients."""
+    def replies(self) -> Iterator[tuple[str, dict[str, Any]]]:
+        """Routes pending messages, and yields (node, body) for those addressed to clients."""
         writers = {self._nodes[name].stdin: name for name, data in self._unwritten.items() if data}
         readers = {node.stdout: name for name, node in self._nodes.items()}
         readable, writable, _ = select.select(readers, writers, [], CLIENT_TIMEOUT)
@@ -104,7 +119,7 @@ class ProcessCluster:
                 if message["dest"] in self._nodes:
                     self._unwritten[message["dest"]] += line + b"\n"
                 else:
-                    yield message["body"]
+                    yield name, message["body"]
 
     def cpu(self) -> float:
         """Returns the total CPU time of the nodes, in seconds."""
@@ -112,9 +127,12 @@ class ProcessCluster:
         return sum(time.clock_gettime(~node.pid << 3 | 2) for node in self._nodes.values())
 
     def close(self) -> None:
+        """Kills each node's process group, so that a wrapper script leaves no child behind."""
         for node in self._nodes.values():
-            node.kill()
-            node.communicate()
+            os.killpg(node.pid, signal.SIGKILL)
+            node.stdin.close()
+            node.stdout.close()
+            node.wait()
 
 
 def request(number: int) -> dict[str, Any]:
@@ -145,7 +163,7 @@ class Clients:
 
     def receive_replies(self) -> Iterator[tuple[float, float]]:
         """Routes pending messages. Yields (time sent, time received) for each served operation."""
-        for reply in self._cluster.replies():
+        for _node_id, reply in self._cluster.replies():
             received_at = time.perf_counter()
             msg_id = reply.get("in_reply_to")
             if msg_id not in self._in_flight:  # for example, because the request has timed out
@@ -208,6 +226,7 @@ def measure(binary: Path, options: argparse.Namespace) -> Measurement:
         args = ["--data-dir", os.path.abspath(folder)] if options.data_dir else []
         cluster = ProcessCluster([str(binary), *args], options.nodes)
         try:
+            cluster.initialize()
             clients = Clients(cluster, options.nodes, options.clients)
             return run_clients(cluster, clients, options.seconds)
         finally:
