@@ -463,6 +463,13 @@ def test_overridden_constant_affects_constants_derived_from_it(
     find(problems(simulate(tmp_path, program, f"{args} SIZE=7")), "cannot-start", names=["SIZE"])
 
 
+def test_an_annotated_constant_can_be_overridden(tmp_path: Path) -> None:
+    program = f"LIMIT: int = 3\nSIZE: int\nassert LIMIT == 7\n{ECHO}"
+    args = "-w echo --time-limit 1 --constants"
+    assert not problems(simulate(tmp_path, program, f"{args} LIMIT=7"))
+    find(problems(simulate(tmp_path, program, f"{args} SIZE=7")), "cannot-start", names=["SIZE"])
+
+
 class SlowTerminal(io.StringIO):
     """Input from a user who needs 0.4 s of real time for each line."""
 

@@ -126,21 +126,27 @@ def _compile(source: bytes, path: str) -> tuple[CodeType, frozenset[str]]:
     body: list[ast.stmt] = []
     for statement in program.body:
         body.append(statement)
-        if isinstance(statement, ast.Assign):
-            for name in _target_names(statement):
-                names.append(name)
-                override = f"{name} = {OVERRIDES_GLOBAL}.get({name!r}, {name})"
-                body += ast.parse(override).body
+        for name in _assigned_names(statement):
+            names.append(name)
+            override = f"{name} = {OVERRIDES_GLOBAL}.get({name!r}, {name})"
+            body += ast.parse(override).body
     program.body = body
     return compile(program, path, "exec"), frozenset(names)
 
 
-def _target_names(assignment: ast.Assign) -> Iterator[str]:
-    """Yields the name of each variable on the left side of an assignment."""
-    for target in assignment.targets:
-        for part in ast.walk(target):
-            if isinstance(part, ast.Name):
-                yield part.id
+def _assigned_names(statement: ast.stmt) -> Iterator[str]:
+    """Yields the name of each variable that a statement sets, if it is an assignment."""
+    if isinstance(statement, ast.Assign):
+        for target in statement.targets:
+            yield from _target_names(target)
+    elif isinstance(statement, ast.AnnAssign) and statement.value:
+        yield from _target_names(statement.target)
+
+
+def _target_names(target: ast.expr) -> Iterator[str]:
+    for part in ast.walk(target):
+        if isinstance(part, ast.Name):
+            yield part.id
 
 
 def can_be_simulated(path: Path) -> bool:
