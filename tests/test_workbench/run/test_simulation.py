@@ -470,6 +470,11 @@ def test_an_annotated_constant_can_be_overridden(tmp_path: Path) -> None:
     find(problems(simulate(tmp_path, program, f"{args} SIZE=7")), "cannot-start", names=["SIZE"])
 
 
+def test_a_name_in_a_subscript_is_no_constant(tmp_path: Path) -> None:
+    program = f"table = {{}}\nLIMIT, table[tuple(k for k in 'ab')] = 3, 0\nassert LIMIT == 7{ECHO}"
+    assert not problems(simulate(tmp_path, program, "-w echo --time-limit 1 --constants LIMIT=7"))
+
+
 class SlowTerminal(io.StringIO):
     """Input from a user who needs 0.4 s of real time for each line."""
 

@@ -144,9 +144,11 @@ def _assigned_names(statement: ast.stmt) -> Iterator[str]:
 
 
 def _target_names(target: ast.expr) -> Iterator[str]:
-    for part in ast.walk(target):
-        if isinstance(part, ast.Name):
-            yield part.id
+    if isinstance(target, ast.Name):
+        yield target.id
+    elif isinstance(target, ast.Tuple | ast.List):
+        for element in target.elts:
+            yield from _target_names(element)
 
 
 def can_be_simulated(path: Path) -> bool:
