@@ -229,6 +229,13 @@ FINDINGS = [
         field="success",
         skipped=["no-truncation"],
     ),
+    example(
+        "raft-unchecked",
+        case="unpaired-replies",
+        type="request_vote",
+        field="vote_granted",
+        skipped=["vote-once"],
+    ),
 ]
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from support import ROOT
 from support.findings import codes, find, matches
-from support.raft_dialects import DIALECTS, translated, with_names
+from support.raft_dialects import DIALECTS, Dialect, translated, with_names, without
 from support.raft_messages import (
     AMBIGUITIES,
     APPENDS_TO_N0,
@@ -62,6 +62,22 @@ def test_ambiguous_messages_get_a_note_instead_of_a_violation(
     assert not warnings(findings)
     assert codes(findings).count("raft-unchecked") == 1
     find(findings, "raft-unchecked", case=case, **details)
+
+
+@pytest.mark.parametrize(
+    ("dialect", "cases"),
+    [
+        (without("msg_id", "in_reply_to"), ["unpaired-replies"]),
+        (with_names(lambda name: name.replace("vote_granted", "yes")), ["missing-reply-field"]),
+        (without(), []),
+    ],
+)
+def test_votes_after_pre_votes_need_ids(dialect: Dialect, cases: list[str]) -> None:
+    pre_votes = [
+        (src, dest, {"type": "pre_vote", "term": 1}) for src, dest in [("n1", "n2"), ("n2", "n0")]
+    ]
+    findings = check(translated(recorded(*pre_votes, *FIRST_TERM), dialect))
+    assert [note.details["case"] for note in findings if note.code == "raft-unchecked"] == cases
 
 
 def test_an_unknown_name_disables_only_the_invariants_that_need_it() -> None:

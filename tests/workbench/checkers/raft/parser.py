@@ -500,10 +500,27 @@ def _missing_fields(messages: Sequence[Message]) -> Iterator[Finding]:
             continue
         request = RequestVote if cls in (RequestVote, VoteResult) else AppendEntries
         example = next((message for message in messages if type(message) is request), None)
-        if example:
-            case = "missing-field" if cls is request else "missing-reply-field"
-            yield _note(case, example, checks, field=field)
-            skipped.update(checks)
+        if not example:
+            continue
+
+        if cls is request:
+            case = "missing-field"
+        elif _has_only_unpaired_replies(messages, request, field):
+            case = "unpaired-replies"
+        else:
+            case = "missing-reply-field"
+        yield _note(case, example, checks, field=field)
+        skipped.update(checks)
+
+
+def _has_only_unpaired_replies(messages: Sequence[Message], rpc: type[Message], field: str) -> bool:
+    """Whether no reply is linked to an RPC, although an opaque message has its result field."""
+    if any(isinstance(message.request, rpc) for message in messages):
+        return False
+    opaque = (message for message in messages if isinstance(message, Opaque))
+    unpaired = (message for message in opaque if not message.request)
+    # `may_elect` rules out the replies to pre-votes and to snapshots.
+    return any(field in message.fields and message.may_elect for message in unpaired)
 
 
 def _first_ambiguity(messages: Sequence[Message], record: Record) -> Finding | None:

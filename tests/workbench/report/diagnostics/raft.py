@@ -247,6 +247,12 @@ TEMPLATES: dict[Code, Template] = {
             "missing-reply-field": case(
                 "", 'No reply to {type} has a valid "{field}". ' + RENAME_HINT
             ),
+            "unpaired-replies": case(
+                "",
+                'Some messages have "{field}", but the checker cannot tell which requests they '
+                'answer. Give each {type} a "msg_id" that its sender never reuses, and repeat it '
+                'as "in_reply_to" in the reply.',
+            ),
             "relayed": case("", 'The "{field}" of {type} names a node other than its sender.'),
             "disjoint-groups": case("", "The nodes form separate groups that exchange no RPCs."),
             "groups": case(
