@@ -164,8 +164,10 @@ TEMPLATES: dict[Code, Template] = {
         quote="{output}",
         cases={
             "forwarded": case(
-                "{node} forwarded the same {type} request to {receiver} {times:,} times",
-                "If no node can serve a request yet, queue it or reply with error 11.",
+                "{node} sent the same message to {receiver} {times:,} times, and it contains a "
+                "client's {type} request",
+                "If the nodes keep forwarding that request because none can serve it yet, queue it "
+                "or reply with error 11.",
             )
         },
         extra=_receiver,

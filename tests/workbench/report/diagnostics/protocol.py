@@ -9,6 +9,10 @@ from workbench.model.tracebacks import NODE_PY
 from workbench.report.diagnostics.template import Template, case
 
 ONE_PER_LINE = "Print one message per line on stdout, and everything else on stderr."
+LOCK_OUTPUT = (
+    "If several threads print, hold one lock while writing each message and its newline. "
+    "Otherwise two messages can share a line, with an empty line after them."
+)
 USE_TIMERS = (
     'Use node.after or node.every for delayed work, and @node.on("type", blocking=True) for a '
     "handler that needs to wait. Alternatively, run without --simulate."
@@ -47,7 +51,7 @@ TEMPLATES: dict[Code, Template] = {
             "not-a-message": case("{node} printed a line on stdout that is not a JSON object"),
             "empty-line": case(
                 "{node} printed an empty line on stdout",
-                "Look for a bare print(), or a second newline after a message.",
+                "Look for a bare print(), or a second newline after a message. " + LOCK_OUTPUT,
             ),
             "truncated": case(
                 "{node} printed a line on stdout that ends in the middle of a JSON value",
@@ -153,7 +157,7 @@ TEMPLATES: dict[Code, Template] = {
     "trailing-output": Template(
         "Ignored output",
         "{node} printed more text after a message on the same line",
-        "End each message with a newline.",
+        "End each message with a newline. " + LOCK_OUTPUT,
         "{output}",
     ),
     "wrong-source": Template(
