@@ -37,6 +37,15 @@ def test_a_program_that_cannot_be_run_gets_a_one_line_error() -> None:
     assert done.returncode == 1 and "no/such/file" in line
 
 
+def test_sigterm_stops_the_nodes(tmp_path: Path) -> None:
+    program = runnable(
+        tmp_path / "node", '#!/bin/sh\nread init\necho $$ > "$0.pid"\nkill $PPID\nexec sleep 100'
+    )
+    assert bench("--nodes", "1", "--bin", str(program)).returncode != 0
+    with pytest.raises(ProcessLookupError):
+        os.kill(int(Path(f"{program}.pid").read_text()), 0)
+
+
 # Only n0 replies to init. Its child holds a FIFO open, whose end shows that the child is gone.
 HALF_SILENT = """#!/bin/sh
 read init
@@ -63,7 +72,7 @@ def test_a_node_that_ignores_init_is_named_and_all_processes_stop(
             yield reply
 
     monkeypatch.setattr(ProcessCluster, "replies", time_out_after_a_reply)
-    with pytest.raises(SystemExit, match=r"^n1 did not reply to init"):
+    with pytest.raises(SystemExit, match=r"^n1 did not send init_ok"):
         measure(program, Namespace(nodes=2, data_dir=None))
     os.set_blocking(fifo, True)
     assert os.read(fifo, 1) == b""

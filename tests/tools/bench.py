@@ -16,10 +16,10 @@ import os
 import select
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -34,6 +34,7 @@ from raft import Map
 from support import ROOT
 from tools.cluster import RaftCluster, write
 from tools.world import InProcessNode
+from workbench.clock import interruptible
 
 WARM_UP = 0.3  # seconds from the first served operation to the start of the measurement
 CLIENT_TIMEOUT = 2.0  # seconds
@@ -85,11 +86,12 @@ class ProcessCluster:
         start = time.perf_counter()
         silent = set(ids)
         while silent and time.perf_counter() - start < STARTUP_TIMEOUT:
-            for node_id, _reply in self.replies():
-                silent.discard(node_id)
+            for node_id, reply in self.replies():
+                if reply.get("type") == "init_ok":
+                    silent.discard(node_id)
         if silent:
             raise SystemExit(
-                f"{', '.join(sorted(silent))} did not reply to init within {STARTUP_TIMEOUT:g} s; "
+                f"{', '.join(sorted(silent))} did not send init_ok within {STARTUP_TIMEOUT:g} s; "
                 "run the program with ./maelstrom test to see why"
             )
 
@@ -378,5 +380,6 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    with suppress(KeyboardInterrupt):
+    # A signal does not reach the nodes' own process groups, so it must let `measure` stop them.
+    with interruptible(lambda name: sys.exit(f"interrupted by {name}")):
         main()
