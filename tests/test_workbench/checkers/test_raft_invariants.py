@@ -11,7 +11,15 @@ import pytest
 
 from support import ROOT
 from support.findings import codes, find, matches
-from support.raft_dialects import DIALECTS, Dialect, translated, with_names, without
+from support.raft_dialects import (
+    DIALECTS,
+    REPLY_TYPES,
+    Dialect,
+    in_replies,
+    translated,
+    with_names,
+    without,
+)
 from support.raft_messages import (
     AMBIGUITIES,
     APPENDS_TO_N0,
@@ -78,6 +86,12 @@ def test_votes_after_pre_votes_need_ids(dialect: Dialect, cases: list[str]) -> N
     ]
     findings = check(translated(recorded(*pre_votes, *FIRST_TERM), dialect))
     assert [note.details["case"] for note in findings if note.code == "raft-unchecked"] == cases
+
+
+def test_replies_that_share_a_type_need_ids() -> None:
+    dialect = in_replies(without("in_reply_to"), REPLY_TYPES["shared"])
+    findings = check(translated(recorded(*FIRST_TERM), dialect))
+    find(findings, "raft-unchecked", case="unpaired-replies", field="vote_granted")
 
 
 def test_an_unknown_name_disables_only_the_invariants_that_need_it() -> None:

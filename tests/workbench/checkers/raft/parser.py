@@ -514,13 +514,15 @@ def _missing_fields(messages: Sequence[Message]) -> Iterator[Finding]:
 
 
 def _has_only_unpaired_replies(messages: Sequence[Message], rpc: type[Message], field: str) -> bool:
-    """Whether no reply is linked to an RPC, although an opaque message has its result field."""
+    """Whether an RPC's replies may have their result field, and lack only a link to the request."""
     if any(isinstance(message.request, rpc) for message in messages):
         return False
-    opaque = (message for message in messages if isinstance(message, Opaque))
-    unpaired = (message for message in opaque if not message.request)
-    # `may_elect` rules out the replies to pre-votes and to snapshots.
-    return any(field in message.fields and message.may_elect for message in unpaired)
+    for message in messages:
+        if message.request or message.fields.get("pre_vote"):
+            continue  # it belongs to another RPC
+        if isinstance(message, VoteResult | AppendResult | Opaque) and field in message.fields:
+            return True
+    return False
 
 
 def _first_ambiguity(messages: Sequence[Message], record: Record) -> Finding | None:
