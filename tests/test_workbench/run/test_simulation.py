@@ -155,6 +155,7 @@ def echo(msg):
 # Each handler, and the virtual seconds that it takes
 TIMED_LOCKS = {
     "assert not held.acquire(timeout=0.5)": 0.5,
+    "try: held.acquire(timeout=-0.5)\nexcept ValueError: time.sleep(1)": 1,
     "node.after(0.2, held.release); assert held.acquire(timeout=0.5); time.sleep(1)": 1.2,
     "node.after(0.5, held.release); held.acquire(timeout=0.5); time.sleep(1)": 1.5,
     "node.after(0.7, held.release); assert not held.acquire(timeout=0.5); time.sleep(1)": 1.5,
@@ -193,9 +194,12 @@ def test_other_waits_are_refused(code: str, blocking: bool, tmp_path: Path) -> N
     find(problems(run), "cannot-simulate", nodes=["n0"], case="wait")
 
 
-def test_a_blocking_handler_cannot_catch_the_refusal(tmp_path: Path) -> None:
-    run = simulate_one_echo(tmp_path, "try: threading.Event().wait(0.1)\nexcept: return")
-    find(problems(run), "cannot-simulate", nodes=["n0"], case="wait")
+@pytest.mark.parametrize(
+    ("call", "case"), [("Event().wait(0.1)", "wait"), ("Timer(1, print).start()", "thread")]
+)
+def test_a_blocking_handler_cannot_catch_the_refusal(call: str, case: str, tmp_path: Path) -> None:
+    run = simulate_one_echo(tmp_path, f"try: threading.{call}\nexcept: return")
+    find(problems(run), "cannot-simulate", nodes=["n0"], case=case)
 
 
 def test_only_a_blocking_handler_can_wait_for_a_lock_with_a_timeout(tmp_path: Path) -> None:

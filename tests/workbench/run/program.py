@@ -24,7 +24,7 @@ from typing import Any
 import node
 from workbench.clock import now, now_ns
 from workbench.model.protocol import Aborted
-from workbench.run.virtual_node import Lock, refuse_wait, running_loop, sleep
+from workbench.run.virtual_node import Lock, refuse, running_loop, sleep
 
 Patch = tuple[Any, str, Any]  # an object, the name of an attribute, and the replacement value
 
@@ -191,7 +191,7 @@ def is_debugged() -> bool:
 def _start_thread(thread: threading.Thread) -> None:
     """Replaces Thread.start. A simulated node must not start threads, but a debugger may."""
     if running_loop() and not is_debugged():
-        raise Aborted("cannot-simulate", case="thread")
+        refuse("thread")
     REAL_START_THREAD(thread)
 
 
@@ -199,7 +199,7 @@ def _check_wait(timeout: float | None) -> None:
     """Aborts the run if a simulated node is about to wait in real time. A debugger may wait."""
     would_wait = timeout is None or timeout > 0
     if would_wait and running_loop() and not is_debugged():
-        refuse_wait()
+        refuse("wait")
 
 
 def _condition_wait(condition: threading.Condition, timeout: float | None = None) -> bool:

@@ -221,7 +221,7 @@ class HandlerThread:
             timer.cancel()
 
     def abort(self, error: Aborted) -> None:
-        """Raises an error on the main thread, where the handler's `except` cannot swallow it."""
+        """Has the main thread raise an error, and waits until the node is killed."""
         self._yield(error)
 
     def _yield(self, error: Aborted | None = None) -> None:
@@ -257,12 +257,13 @@ def sleep(seconds: float) -> None:
     thread.wait(seconds)
 
 
-def refuse_wait() -> NoReturn:
-    """Aborts the run, because the node would wait in real time while virtual time stands still."""
-    error = Aborted("cannot-simulate", case="wait")
+def refuse(case: str) -> None:
+    """Aborts the run with this case of "cannot-simulate". Does not return."""
+    error = Aborted("cannot-simulate", case=case)
     if thread := _handler_threads.get(threading.get_ident()):
-        thread.abort(error)
-    raise error
+        thread.abort(error)  # if it were raised here, the handler's `except` could swallow it
+    else:
+        raise error
 
 
 class Lock:
@@ -283,6 +284,9 @@ class Lock:
         return getattr(self._lock, name)
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        if timeout < 0 and timeout != -1:
+            raise ValueError(f"timeout must be -1 or at least 0, not {timeout}")
+
         thread = _handler_threads.get(threading.get_ident())
         if not blocking or timeout == 0:
             is_acquired = bool(self._lock.acquire(False))
@@ -309,8 +313,8 @@ class Lock:
 
     def _acquire_by_running_holder(self, timeout: float) -> bool:
         while not self._lock.acquire(False):
-            if timeout > 0 and running_loop():
-                raise Aborted("cannot-simulate", case="lock-timeout")
+            if timeout > 0 and running_loop():  # a library may still use the lock after the run
+                refuse("lock-timeout")
             if not self._holder:
                 return bool(self._lock.acquire(timeout=timeout))
             self._holder.step()

@@ -240,8 +240,9 @@ TEMPLATES: dict[Code, Template] = {
                 'If it needs to wait, register it with @node.on("type", blocking=True).',
             ),
             "blocked-handler": case(
-                "a blocking handler loops forever, or waits for something other than "
-                "node.sync_rpc, time.sleep or a threading.Lock"
+                "a blocking handler loops forever, waits while an ordinary handler or a timer "
+                "needs its lock, or waits for something other than node.sync_rpc, time.sleep or a "
+                "threading.Lock"
             ),
             "message-flood": case(
                 "it received more than {limit:,} messages in one second of virtual time",
