@@ -46,6 +46,9 @@ class FreeLock(nullcontext[None]):
     def release(self) -> None:
         pass
 
+    def locked(self) -> bool:
+        return False
+
     def _is_owned(self) -> bool:  # threading.Condition asks this of a re-entrant lock
         return True
 
