@@ -153,6 +153,16 @@ FINDINGS = [
     example("strict-mode"),
     example("more-findings"),
     example("node-error", error="KeyError: 1", location="/me/node:7"),
+    example("request-never-ok", type="commit_offsets", outcomes=OUTCOMES[:1], timeout=5.0),
+    example(
+        "request-never-ok",
+        case="gap",
+        type="commit_offsets",
+        outcomes=[TIMEOUTS],
+        timeout=5.0,
+        start=20 * SECOND,
+        end=40 * SECOND,
+    ),
     example("isolated-nodes"),
     replace(
         example("message-storm", per_op=1000.0, times=5000, output='{"type": "add"}'),

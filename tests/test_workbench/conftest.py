@@ -35,6 +35,7 @@ OTHER_DETAILS: dict[Code, set[str]] = {
     "nonmonotonic-offsets": {"listed", "more"},
     "raft-checked": {"checked"},
     "raft-unchecked": {"skipped"},
+    "request-never-ok": {"outcomes", "timeout"},
     "stdin-unread": {"chain", "until"},
     "stdout-stuck": {"size", "until"},
 }

@@ -13,6 +13,7 @@ import pytest
 from support import ROOT
 from support.findings import codes, find, matches
 from support.simulated import ECHO, ends, findings, simulate
+from support.terminal import runnable
 from workbench.cli import flags
 from workbench.clock import SECOND
 from workbench.explain import explain, node_bugs, outcomes, timeouts
@@ -706,3 +707,96 @@ def test_an_operation_that_never_succeeds_is_detected_before_the_run_is_checked(
     program += "node.on('read', lambda msg: node.reply(msg, {'type': 'read_ok', 'value': 0}))"
     run = simulate(tmp_path, program, "-w g-counter --time-limit 30")
     find(outcomes.never_ok_so_far(run), "never-ok", type="add")
+
+
+def broken_kafka(folder: Path, type: str, mistake: str, when: str = "True") -> Path:
+    """Writes a kafka node whose handler makes a mistake. `when` may use the request's `number`."""
+    source = (ROOT / "tests/nodes/kafka.py").read_text()
+    header = f"    def {type}(msg: Message) -> None:\n"
+    patch = f"        number = next(opportunities)\n        if {when}: {mistake}\n"
+    assert header in source
+    return runnable(folder / "kafka.py", source.replace(header, header + patch))
+
+
+KAFKA = "-w kafka --concurrency 2n --rate 100 --time-limit 10"
+LIST_OFFSETS = "list_committed_offsets"
+CRASH = "raise RPCError(13, 'no')"
+
+
+@pytest.mark.parametrize("node_count", [1, 3])
+@pytest.mark.parametrize("type", [LIST_OFFSETS, "commit_offsets"])
+def test_a_request_that_always_fails_is_named_although_its_operation_can_succeed(
+    type: str, node_count: int, tmp_path: Path
+) -> None:
+    program = broken_kafka(tmp_path, type, CRASH)
+    run = simulate(tmp_path, program, f"{KAFKA} --node-count {node_count}")
+    count = sum(message.type == type for message in run.messages)
+    note = find(findings(run), "request-never-ok", type=type, case=None)
+    assert note.details["outcomes"] == [[count, "error", "13", '"no"']]
+    assert run.valid == (type == LIST_OFFSETS)
+
+
+@pytest.mark.parametrize(
+    ("mistake", "when", "is_named"),
+    [
+        (CRASH, "number != 5", False),
+        ("raise RPCError(20 + number % 3, 'no')", "True", False),
+        ("raise RPCError(13 if number <= 2 else 20, 'no')", "True", False),
+        ("raise RPCError(13 if number <= 3 else 20, 'no')", "True", True),
+    ],
+)
+def test_a_request_is_named_only_after_several_failures_and_no_success(
+    mistake: str, when: str, is_named: bool, tmp_path: Path
+) -> None:
+    run = simulate(tmp_path, broken_kafka(tmp_path, LIST_OFFSETS, mistake, when), KAFKA)
+    assert ("request-never-ok" in codes(findings(run))) == is_named
+
+
+@pytest.mark.parametrize(
+    ("type", "mistake", "args", "expected"),
+    [
+        ("send", CRASH, "", "never-ok"),
+        (LIST_OFFSETS, "return", "", "silent-nodes"),
+        # No single node has enough timeouts to count as silent.
+        (LIST_OFFSETS, "return", "--node-count 3 --time-limit 5", "request-never-ok"),
+    ],
+)
+def test_a_request_that_always_fails_is_named_once(
+    type: str, mistake: str, args: str, expected: str, tmp_path: Path
+) -> None:
+    run = simulate(tmp_path, broken_kafka(tmp_path, type, mistake), f"{KAFKA} {args}")
+    found = set(codes(findings(run)))
+    assert found & {"never-ok", "silent-nodes", "request-never-ok"} == {expected}
+
+
+def test_a_request_is_not_named_if_its_operation_never_succeeded(tmp_path: Path) -> None:
+    found = findings(simulate(tmp_path, "", KAFKA))
+    find(found, "never-ok")
+    assert "request-never-ok" not in codes(found)
+
+
+def test_a_silent_node_does_not_hide_the_error_of_another(tmp_path: Path) -> None:
+    program = broken_kafka(tmp_path, LIST_OFFSETS, "assert node.node_id == 'n0'; return")
+    found = findings(simulate(tmp_path, program, f"{KAFKA} --node-count 2 --time-limit 20"))
+    find(found, "silent-nodes", type=LIST_OFFSETS, nodes=["n0"])
+    find(found, "request-never-ok", type=LIST_OFFSETS)
+
+
+@pytest.mark.parametrize(
+    ("type", "success", "cases"), [("commit_offsets", 150, ["gap"]), ("send", 250, [])]
+)
+def test_a_request_may_have_succeeded_in_the_gap_of_the_journal(
+    type: str, success: int, cases: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only for a send does the history show that success."""
+    monkeypatch.setattr(journal, "MAX_MESSAGES_KEPT", 1_600)
+    run = simulate(tmp_path, broken_kafka(tmp_path, type, CRASH, f"number != {success}"), KAFKA)
+    assert f"{type}_ok" not in {message.type for message in run.messages}
+    notes = [each for each in findings(run) if each.code == "request-never-ok"]
+    assert [note.details["case"] for note in notes] == cases
+
+
+def test_crashes_of_kafka_clients_are_not_counted_as_errors(tmp_path: Path) -> None:
+    run = simulate(tmp_path, broken_kafka(tmp_path, "send", CRASH, "number % 2"), KAFKA)
+    details = find(findings(run), "many-failures").details
+    assert details["outcomes"] == [[details["failures"], "error", "13", '"no"']]

@@ -1,6 +1,6 @@
 """Derives findings from the record of a run.
 
-    node_bugs   errors in the nodes' logs, Raft violations, and suspicious traffic
+    node_bugs   errors in the nodes' logs, Raft violations, broken handlers, and suspicious traffic
     timeouts    why a request got no reply
     outcomes    the reasons for the verdict, failed operations, and performance
 
@@ -35,6 +35,7 @@ EXPLAINERS: tuple[Explainer, ...] = (
     outcomes.no_majority,
     outcomes.never_ok,
     outcomes.verdict_reasons,
+    node_bugs.never_ok_requests,
     outcomes.many_failures,
     timeouts.silent_nodes,
     timeouts.traced_request,

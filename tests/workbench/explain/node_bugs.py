@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import math
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from workbench.checkers import raft
 from workbench.clock import SECOND
-from workbench.explain.timeouts import about_messages, carries
+from workbench.explain.outcomes import TIMEOUT_ERRORS, failure_details, is_failure
+from workbench.explain.timeouts import about_messages, carries, silent_nodes
 from workbench.model import tracebacks
 from workbench.model.finding import Finding, Severity, merge_findings
-from workbench.model.history import shorten
+from workbench.model.history import Op, client_events, shorten
 from workbench.model.journal import Envelope, mask_numbers
 from workbench.model.protocol import NOT_SUPPORTED, SERVICE_TYPES, Body
 from workbench.model.record import Call, Record
@@ -21,6 +23,7 @@ from workbench.store import node_log
 from workbench.workloads import workload_of
 
 MAX_LOGGED_ERRORS = 3
+MIN_FAILURES_OF_A_TYPE = 3  # one or two requests can fail by bad luck
 # The text of error 22 from Maelstrom's services. No other field reveals the stored value.
 CAS_ERROR_TEXT = re.compile("current value (.*) is not (.*)")
 # A message storm is one message repeated on one link at a rate that exceeds both of these limits.
@@ -76,6 +79,47 @@ def errors_in_logs(folder: Path, abort: Finding | None = None) -> Iterator[Findi
         is_abort = abort and all(abort.details.get(name, "") == details[name] for name in details)
         if not is_abort:
             yield Finding("node-error", "note", list(counts), count=counts.total(), details=details)
+
+
+def never_ok_requests(record: Record) -> Iterator[Finding]:
+    """Reports each type of client request that never succeeded, although its operation did.
+
+    In kafka, an empty poll needs no commit_offsets, and a final assign no list_committed_offsets.
+    """
+    if record.metadata.early_end or record.options.may_reject_everything:
+        return
+    ok_kinds = {op.f for op in record.history if op.type == "ok"}
+    silent_types = {finding.details.get("type") for finding in silent_nodes(record)}
+    gap_start, gap_end = record.gap
+
+    for type, completions in _never_ok_types(record).items():
+        if sum(map(is_failure, completions)) < MIN_FAILURES_OF_A_TYPE:
+            continue
+        if type in ok_kinds:
+            continue  # the history shows a success in the journal's gap
+        if not any(op.f in ok_kinds for op in completions):
+            continue  # `never_ok` reports this
+        if type in silent_types and all(op.error in TIMEOUT_ERRORS for op in completions):
+            continue  # `silent_nodes` reports this
+
+        details = {"type": type, **failure_details(record, completions)}
+        if gap_start < math.inf:
+            details |= {"case": "gap", "start": gap_start, "end": gap_end}
+        yield Finding("request-never-ok", "note", details=details)
+
+
+def _never_ok_types(record: Record) -> dict[str, list[Op]]:
+    """Returns the types of client request of which the journal has only unsuccessful ones.
+
+    Each type maps to the completions of the operations that those requests ended.
+    """
+    failed = defaultdict[str, list[Op]](list)
+    for op in client_events(record.history):
+        if op.error is not None and (call := record.last_call_of(op)):
+            failed[call.request.type].append(op)
+
+    sent = Counter(message.type for message in record.messages if record.is_client(message.src))
+    return {type: ops for type, ops in failed.items() if len(ops) == sent[type]}
 
 
 def unsupported_service_requests(record: Record) -> list[Finding]:

@@ -112,7 +112,7 @@ def never_ok(record: Record) -> Iterator[Finding]:
 
     if ok_kinds and record.results and not record.validity("availability"):
         details = {"ok_fraction": record.ok_fraction, "target": record.options.availability}
-        yield Finding("low-availability", details=details | _failure_details(record, events))
+        yield Finding("low-availability", details=details | failure_details(record, events))
 
 
 def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Finding:
@@ -123,7 +123,7 @@ def _never_ok_finding(record: Record, events: Sequence[Op], kind: str) -> Findin
         "is_running": not record.metadata.end,
         "request": request and request.excerpt,
         "expected": request and expected_reply(request.content, record.options.workload),
-        **_failure_details(record, events),
+        **failure_details(record, events),
     }
     if events and {op.f for op in events} <= unlucky_kinds(record):
         return Finding("never-ok", details=details | {"case": "bad-luck"})
@@ -249,7 +249,7 @@ def never_ok_so_far(record: Record) -> list[Finding]:
     """
     events = client_events(record.history)
     ok_kinds = {op.f for op in events if op.type == "ok"} | workload_of(record.options).may_all_fail
-    failures = [op for op in events if _is_failure(op) and op.f not in ok_kinds]
+    failures = [op for op in events if is_failure(op) and op.f not in ok_kinds]
     if record.options.nemesis or record.history[-1].time < record.metadata.start + WARM_UP:
         failures = [op for op in failures if op.error == MALFORMED]
     count = max(Counter(op.f for op in failures).values(), default=0)
@@ -263,19 +263,21 @@ def many_failures(record: Record) -> Iterator[Finding]:
     if not (record.validity("stats") and record.validity("availability")):
         return  # `never_ok` reports this
     completions = [op for op in client_events(record.history) if op.type != "invoke"]
-    failures = [op for op in completions if _is_failure(op)]
+    failures = [op for op in completions if is_failure(op)]
     if len(failures) > MAX_FAILURE_FRACTION * len(completions):
         details = {"failures": len(failures), "total": len(completions)}
-        yield Finding("many-failures", "note", details=details | _failure_details(record, failures))
+        yield Finding("many-failures", "note", details=details | failure_details(record, failures))
 
 
-def _is_failure(op: Op) -> bool:
-    """Whether an event is an unsuccessful completion, other than one of the DATA_ERRORS."""
+def is_failure(op: Op) -> bool:
+    """Whether an event records a timeout, a malformed reply, or an error not in DATA_ERRORS."""
+    if op.error is None:  # kafka's crash ends as :info, but sends no request that could fail
+        return False
     is_data_error = isinstance(op.error, list) and DATA_ERRORS.intersection(op.error[:1])
-    return op.type in ("fail", "info") and not is_data_error
+    return not is_data_error
 
 
-def _failure_details(record: Record, events: Sequence[Op]) -> dict[str, Any]:
+def failure_details(record: Record, events: Sequence[Op]) -> dict[str, Any]:
     """Counts the failed operations by outcome.
 
     The "outcomes" entry has one row [count, kind, code, text] per outcome, most common first. The

@@ -122,6 +122,7 @@ RunCode = Literal[
     "no-link-cut",
     "node-error",
     "node-unavailable",
+    "request-never-ok",
     "silent-nodes",
     "stalled-handler",
     "stdin-unread",

@@ -154,6 +154,18 @@ TEMPLATES: dict[Code, Template] = {
     "node-error": Template(
         "{nodes:and} logged an error< at {location}>", "{error}", "See node-logs/{node}.log."
     ),
+    "request-never-ok": Template(
+        'No "{type}" request succeeded',
+        "{listed}",
+        cases={
+            "gap": Template(
+                'No "{type}" request among the saved messages succeeded',
+                hint="The run had too many messages to save those between {start:seconds} and "
+                "{end:seconds}.",
+            )
+        },
+        extra=_outcomes,
+    ),
     "isolated-nodes": Template(
         "The nodes did not communicate", "they exchanged no messages and shared no service"
     ),
