@@ -73,6 +73,41 @@ def test_a_paused_node_is_not_blamed_for_its_unread_stdin(tmp_path: Path) -> Non
     find(timeouts.traced_request(run), "node-unavailable", case="paused")
 
 
+def test_a_paused_node_is_not_blamed_for_a_missing_newline(tmp_path: Path) -> None:
+    request = Envelope(0, "c9", "n0", 10, "cas", '{"msg_id": 5}', [10], msg_id=5)
+    metadata = Metadata(unanswered=[RequestTimeout(SECOND, 0, {"n0": Pipes(partial_bytes=2)})])
+    pause = Op("nemesis", "info", "start-pause", {"n0": Keyword("paused")}, 20, 0)
+    run = Record(options(1), tmp_path, [pause], Journal([request]), metadata)
+    find(timeouts.traced_request(run), "node-unavailable", case="paused")
+
+
+@pytest.mark.parametrize(
+    ("pipes", "exited", "delay", "expected"),
+    [
+        (Pipes(is_closed=True), "n0", 0.3, []),
+        (Pipes(is_closed=True), "n1", 0.3, []),
+        (Pipes(partial_bytes=2), "n0", 0.3, []),
+        (Pipes(unread_since=5), "n0", 0.3, []),
+        (Pipes(unread_since=5, is_closed=True), "n0", 5, []),
+        (Pipes(is_closed=True), "n1", 5, ["stdout-stuck"]),
+        (Pipes(partial_bytes=2), "n0", 5, ["stdout-stuck"]),
+        (Pipes(unread_since=5), "n0", 5, ["stdin-unread"]),
+    ],
+)
+def test_a_node_that_may_be_exiting_is_not_blamed_for_its_pipes(
+    pipes: Pipes, exited: str, delay: float, expected: list[str], tmp_path: Path
+) -> None:
+    """A request to n0 times out, and `delay` seconds later, a node's exit ends the run."""
+    request = Envelope(0, "c9", "n0", 10, "cas", '{"msg_id": 5}', [10], msg_id=5)
+    metadata = Metadata(
+        unanswered=[RequestTimeout(SECOND, 0, {"n0": pipes})],
+        abort=Finding("node-exited", nodes=[exited]),
+        end=int((1 + delay) * SECOND),
+    )
+    run = Record(options(2), tmp_path, [], Journal([request]), metadata)
+    assert codes(timeouts.unanswered_requests(run)) == expected
+
+
 def test_unread_stdin_is_reported_with_the_time_of_the_last_read(tmp_path: Path) -> None:
     request = Envelope(0, "c9", "n0", 3 * SECOND, "cas", '{"msg_id": 5}', [3 * SECOND], 5)
     timeout = RequestTimeout(4 * SECOND, 0, {"n0": Pipes(unread_since=2 * SECOND)})

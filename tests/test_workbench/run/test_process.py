@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import select
 import shlex
@@ -24,6 +25,7 @@ from workbench.model.record import Pipes, Record
 from workbench.run import cluster, process
 from workbench.run.cluster import MAX_START_DELAY_SECONDS
 from workbench.run.runner import execute
+from workbench.store.node_log import NodeLog
 
 # A template for a node. It runs the code in `start` once at startup, and the code in `serve` before
 # each reply other than init_ok.
@@ -169,6 +171,26 @@ def test_closed_stdout_explains_a_timeout(tmp_path: Path) -> None:
     argv = node(tmp_path, serve="os.close(1); threading.Event().wait()")
     record = run(tmp_path, argv, """--time-limit 0.1 --operations '[0 0 :echo "x"]'""")
     assert matches(findings(record)[0], "stdout-stuck", case="closed")
+
+
+def test_stdout_counts_as_closed_only_while_the_node_runs_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    argv = ["sh", "-c", "printf {}; exec sleep 1000 >&-"]
+
+    async def close_and_kill() -> None:
+        child = process.Process("n0", argv, {**os.environ}, NodeLog(tmp_path, "n0", 3), id, id)
+        child.start()
+        while not child.pipes().is_closed:
+            await asyncio.sleep(0.01)
+        monkeypatch.setattr(process, "STDOUT_CLOSED_SECONDS", 1000)
+        assert child.pipes() == Pipes(partial_bytes=2, partial_line="{}")
+
+        await child.kill()
+        assert child.pipes() == Pipes()
+        child.stop()
+
+    asyncio.run(asyncio.wait_for(close_and_kill(), 300))
 
 
 @pytest.mark.parametrize(

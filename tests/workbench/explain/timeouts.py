@@ -20,6 +20,7 @@ from workbench.model.record import Call, Record, RequestTimeout
 from workbench.store import node_log
 
 PIPE_LAG = 300 * MILLISECOND  # the maximum delay in noticing that a process has read its stdin
+EXIT_LAG = SECOND  # how long a crashing process may take to exit
 MIN_TIMEOUTS_OF_A_TYPE = 3  # a fault can easily hit a node's only one or two requests of a type
 
 
@@ -209,9 +210,13 @@ def _contains(value: Any, fields: Mapping[str, Any]) -> bool:
 
 def _cause(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
     """Returns the first cause of a timeout that the record proves, if any."""
+    if misaddressed := _misaddressed_reply(record, timeout, request):
+        return misaddressed
+    if _may_be_exiting(record, timeout, request.dest):
+        return None
+
     cause = (
-        _misaddressed_reply(record, timeout, request)
-        or _stuck_stdout(record, timeout, request)
+        _stuck_stdout(record, timeout, request)
         or _unread_stdin(record, timeout, request)
         or _unavailable_node(record, timeout, request)
         or _stalled_handler(record, timeout, request)
@@ -224,6 +229,17 @@ def _cause(record: Record, timeout: RequestTimeout, request: Envelope) -> Findin
     if replied_at := _next_reply(record, request.dest, calls, timeout.time):
         return _silence(record, timeout, request, replied_at)
     return cause
+
+
+def _may_be_exiting(record: Record, timeout: RequestTimeout, node: str) -> bool:
+    """Whether a node's silence at a timeout, and the state of its pipes, may be due to its exit."""
+    abort = record.metadata.abort
+    if not abort or abort.code != "node-exited":
+        return False
+    if node in abort.nodes and timeout.pipes[node].is_closed:
+        return True
+    # The first exit ends the run, so other nodes may have been exiting unnoticed.
+    return record.metadata.end - timeout.time < EXIT_LAG
 
 
 def _check_logs(record: Record, cause: Finding) -> Finding:
@@ -313,7 +329,9 @@ def _stuck_stdout(record: Record, timeout: RequestTimeout, request: Envelope) ->
     node = request.dest
     pipes = timeout.pipes[node]
     report = partial(about_messages, "stdout-stuck", node, request)
-    if pipes.partial_bytes:
+    # A pause can fall between a message and its newline. No node is paused during init.
+    is_excused = request.type != "init" and _was_stopped(record, timeout, request)
+    if pipes.partial_bytes and not is_excused:
         return report(case="no-newline", size=pipes.partial_bytes, output=pipes.partial_line)
     if pipes.is_closed:
         return report(case="closed")

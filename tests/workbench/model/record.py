@@ -31,7 +31,7 @@ class Pipes:
     unread_since: int | None = None
     partial_bytes: int = 0  # length of an unterminated line on stdout
     partial_line: str = ""  # an excerpt of that line
-    is_closed: bool = False  # whether the node has closed stdout
+    is_closed: bool = False  # whether the node has closed stdout and kept running
 
     @classmethod
     def of(cls, unread_since: int | None, buffered: bytes, is_closed: bool) -> Pipes:

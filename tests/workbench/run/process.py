@@ -26,6 +26,7 @@ from workbench.run.validation import excerpt
 from workbench.store.node_log import NodeLog
 
 STDIN_STALL_SECONDS = 0.5  # a node that leaves input unread for this long counts as stalled
+STDOUT_CLOSED_SECONDS = 0.5  # a node that closed stdout more recently may just be exiting
 MAX_STDERR_LINES = 10  # how many lines of stderr to quote when a node exits
 READ_BYTES = 1 << 16
 MAX_LINE_BYTES = 200_000_000  # keeps an endless line from exhausting memory
@@ -144,8 +145,6 @@ class PipeWriter:
 
     def stalled_since(self) -> int | None:
         """Returns the time of the last read, in ns, if the other end has stopped reading."""
-        if self._pipe.closed:
-            return None
         self.sample_progress()
         if self._unread_since is None or now() - self._unread_since <= STDIN_STALL_SECONDS:
             return None
@@ -199,7 +198,7 @@ class Process:
         self._process = process
 
         assert process.stdin and process.stdout and process.stderr
-        self._has_closed_stdout = False
+        self._stdout_closed_at: float | None = None
         self._stdin = PipeWriter(process.stdin)
         self._stdout = LineReader(process.stdout, self._on_stdout, self._on_stdout_end)
         self._stderr = LineReader(process.stderr, self._log_stderr, room=lambda: self.log.room)
@@ -216,8 +215,12 @@ class Process:
 
     def pipes(self) -> Pipes:
         """Returns the current state of stdin and stdout, which may explain a timeout."""
+        if not self._process:
+            return Pipes()  # a kill or a crash can leave them in any state
+        closed_at = self._stdout_closed_at
+        is_closed = closed_at is not None and now() - closed_at > STDOUT_CLOSED_SECONDS
         partial_line = bytes(self._stdout.partial_line)
-        return Pipes.of(self._stdin.stalled_since(), partial_line, self._has_closed_stdout)
+        return Pipes.of(self._stdin.stalled_since(), partial_line, is_closed)
 
     def poll(self) -> None:
         """Checks whether the node is reading its stdin. Raises Aborted if the node has exited."""
@@ -280,7 +283,7 @@ class Process:
     def _on_stdout_end(self) -> None:
         if len(self._stdout.partial_line) > MAX_LINE_BYTES:
             raise Aborted("line-too-long", self.node_id, limit=MAX_LINE_BYTES)
-        self._has_closed_stdout = True
+        self._stdout_closed_at = now()
         if self._process:
             # EOF usually means that the node is exiting, so wait briefly for its exit status.
             with suppress(subprocess.TimeoutExpired):
