@@ -25,7 +25,9 @@ SECOND = 1_000_000_000  # ns
 MILLISECOND = SECOND // 1000  # ns
 ALARM_SECONDS = 0.25  # real time between the watchdog's checks
 REAL_TIME = time.perf_counter  # saved because a simulation patches the time module
-STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STOP_SIGNALS = [signal.SIGINT, signal.SIGTERM]
+if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # a handler would undo the effect of nohup
+    STOP_SIGNALS.append(signal.SIGHUP)
 
 
 class Stop(BaseException):

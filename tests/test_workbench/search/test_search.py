@@ -14,6 +14,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 from html import escape
 from pathlib import Path
 
@@ -103,6 +104,8 @@ def start() -> Iterator[Start]:
                 text=True,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
+                # The tests themselves may run under nohup.
+                preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),
             )
             cleanup.enter_context(process)
             deadline = threading.Timer(DEADLINE_SECONDS, process.kill)
@@ -299,6 +302,18 @@ def test_a_counterexample_fails_a_run_whose_test_has_passed(tmp_path: Path, star
     assert (record.valid, record.validity("workload")) == (False, True)
     for report in (run / "report.html").read_text(), page.write(run).read_text():
         assert ">invalid</b>" in report and "The test itself passed" in report
+
+
+@pytest.mark.parametrize(("flags", "pid"), [("--simulate", "os.getpid()"), ("", "os.getppid()")])
+def test_an_ignored_sighup_stops_neither_the_test_nor_the_workers(
+    flags: str, pid: str, tmp_path: Path
+) -> None:
+    """Each node sends SIGHUP to the process that runs it, which in a trial is a worker."""
+    node = id_node(tmp_path, ONLY_TRIALS_FAIL, at_startup=f"os.kill({pid}, {signal.SIGHUP:d})")
+    args = f"test -w unique-ids --node-count 1 --time-limit 1 --seed 1 --search 200 {flags}"
+    nohup = partial(signal.signal, signal.SIGHUP, signal.SIG_IGN)
+    maelstrom(tmp_path, *args.split(), "--bin", str(node), prepare=nohup, MAELSTROM_REPORT="yes")
+    find(saved_findings(tmp_path), "counterexample", case=None)
 
 
 def test_quiet_gives_the_counterexample_as_the_reason(tmp_path: Path, start: Start) -> None:
