@@ -202,6 +202,20 @@ def test_a_blocking_handler_cannot_catch_the_refusal(call: str, case: str, tmp_p
     find(problems(run), "cannot-simulate", nodes=["n0"], case=case)
 
 
+def test_a_refused_handler_does_not_go_on_when_it_is_resumed(tmp_path: Path) -> None:
+    """A timer that needs the handler's lock runs the handler, and swallows the first refusal."""
+    code = """
+lock = threading.Lock()
+def acquire_twice():
+    try: lock.acquire()
+    except: lock.acquire()
+node.after(0.1, acquire_twice)
+with lock:
+    time.sleep(0.2)
+    threading.Event().wait(0.01)"""
+    find(problems(simulate_one_echo(tmp_path, code)), "cannot-simulate", case="wait")
+
+
 def test_only_a_blocking_handler_can_wait_for_a_lock_with_a_timeout(tmp_path: Path) -> None:
     run = simulate_one_echo(tmp_path, "held.acquire(timeout=0.1)", blocking=False)
     find(problems(run), "cannot-simulate", nodes=["n0"], case="lock-timeout")

@@ -223,9 +223,10 @@ class HandlerThread:
         if timer:
             timer.cancel()
 
-    def abort(self, error: Aborted) -> None:
-        """Has the main thread raise an error, and waits until the node is killed."""
-        self._yield(error)
+    def abort(self, error: Aborted) -> NoReturn:
+        """Has the main thread raise an error in every `step`, until the node is killed."""
+        while True:
+            self._yield(error)
 
     def _yield(self, error: Aborted | None = None) -> None:
         self._yields.put(error)
@@ -260,13 +261,12 @@ def sleep(seconds: float) -> None:
     thread.wait(seconds)
 
 
-def refuse(case: str) -> None:
-    """Aborts the run with this case of "cannot-simulate". Does not return."""
+def refuse(case: str) -> NoReturn:
+    """Aborts the run with this case of "cannot-simulate"."""
     error = Aborted("cannot-simulate", case=case)
     if thread := _handler_threads.get(threading.get_ident()):
         thread.abort(error)  # if it were raised here, the handler's `except` could swallow it
-    else:
-        raise error
+    raise error
 
 
 class Lock:
