@@ -389,6 +389,7 @@ def _search(
                 return Analysis(True, configs=[_knossos_config(register, path, math.inf)])
 
             others = visited.get((level, mask, path.state), [])
+            # For bit masks, `other & used == other` means that `other` is a subset of `used`.
             is_dominated = any(other & used == other for other in others)
             if is_dominated:
                 continue
@@ -405,6 +406,8 @@ def _search(
                 # Order by the number of known operations in the path, and then of pending ones.
                 known_count = level + mask.bit_count()
                 priority = known_count * (len(register.pending) + 1) + used.bit_count()
+            # `cost` grows with every push, and the heap pops the smallest item. So among equal
+            # priorities, `-cost` puts the newest first.
             heappush(queue, (priority, -cost, configuration))
 
         if not queue:

@@ -353,7 +353,7 @@ def _class_of(message: Message, shape: Shape, requests: Sequence[Message]) -> ty
     if _has_client_type(message):
         return Message
     # 4. Some replies have no term, no type, or their request's type. The rules below would ignore
-    # them, or take them for requests.
+    # them, or take them for requests. Example: {"success": true, "in_reply_to": 7}
     if _may_answer_rpc(message, requests):
         return _reply_class(message, shape)
     # 5. Nodes also send messages that are no part of Raft, such as forwarded requests.
@@ -361,6 +361,7 @@ def _class_of(message: Message, shape: Shape, requests: Sequence[Message]) -> ty
         return Message
     # 6. In a Raft that has no ids and omits zero values, a refusal has no boolean for rule 4. It is
     # recognized by its type's name, or by the results in other messages of that type.
+    # Example: {"type": "request_vote_res", "term": 3}
     if REPLY_TYPE.search(message.type_name) or _is_shape_of_reply(shape):
         return _reply_class(message, shape)
     return _request_class(message, shape)
