@@ -187,7 +187,10 @@ class Node:
         def on_reply(reply: Message) -> None:
             timer.cancel()
             is_error = reply["body"].get("type") == "error"
-            (on_error if on_error and is_error else callback)(reply)
+            if is_error and on_error:
+                on_error(reply)
+            else:
+                callback(reply)
 
         def give_up() -> None:
             del self._callbacks[dest, msg_id]
@@ -339,7 +342,8 @@ class Node:
     def _serve(self, handler: Handler, msg: Message) -> None:
         """Calls a request's handler, and turns an exception into an error reply."""
         try:
-            if isinstance(handler(msg), dict):
+            result = handler(msg)
+            if isinstance(result, dict):
                 kind = msg["body"]["type"]
                 self.log(f"the handler of {kind!r} returned a dict; send it with node.reply")
         except RPCError as error:
