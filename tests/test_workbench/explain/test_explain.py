@@ -73,12 +73,43 @@ def test_a_paused_node_is_not_blamed_for_its_unread_stdin(tmp_path: Path) -> Non
     find(timeouts.traced_request(run), "node-unavailable", case="paused")
 
 
-def test_a_paused_node_is_not_blamed_for_a_missing_newline(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("changes", "case"),
+    [
+        (["paused"], "paused"),
+        (["paused", "resumed"], "no-newline"),
+        (["killed"], "no-newline"),  # a node that is down has no pipes, so this one is restarting
+    ],
+)
+def test_only_a_current_pause_excuses_a_missing_newline(
+    changes: list[str], case: str, tmp_path: Path
+) -> None:
     request = Envelope(0, "c9", "n0", 10, "cas", '{"msg_id": 5}', [10], msg_id=5)
     metadata = Metadata(unanswered=[RequestTimeout(SECOND, 0, {"n0": Pipes(partial_bytes=2)})])
-    pause = Op("nemesis", "info", "start-pause", {"n0": Keyword("paused")}, 20, 0)
-    run = Record(options(1), tmp_path, [pause], Journal([request]), metadata)
-    find(timeouts.traced_request(run), "node-unavailable", case="paused")
+    steps = {"paused": "start-pause", "resumed": "stop-pause", "killed": "start-kill"}
+    history = [
+        Op("nemesis", "info", steps[change], {"n0": Keyword(change)}, 20, index)
+        for index, change in enumerate(changes)
+    ]
+    run = Record(options(1), tmp_path, history, Journal([request]), metadata)
+    assert next(timeouts.traced_request(run)).details["case"] == case
+
+
+@pytest.mark.parametrize(
+    ("unread_since", "code"), [(10, "stdin-unread"), (None, "stalled-handler")]
+)
+def test_a_deadlock_is_explained_although_the_node_then_gives_up_and_exits(
+    unread_since: int | None, code: str, tmp_path: Path
+) -> None:
+    messages = [
+        Envelope(0, "c9", "n0", 10, "add", '{"msg_id": 5}', [10], msg_id=5),
+        Envelope(1, "n0", "seq-kv", 20, "read", '{"msg_id": 1}', [30], msg_id=1),
+        Envelope(2, "seq-kv", "n0", 40, "read_ok", '{"in_reply_to": 1}', [50], in_reply_to=1),
+    ]
+    timeout = RequestTimeout(SECOND, 0, {"n0": Pipes(unread_since)})
+    metadata = Metadata([timeout], abort=Finding("node-exited", nodes=["n0"]), end=SECOND)
+    run = Record(options(1), tmp_path, [], Journal(messages), metadata)
+    assert codes(timeouts.unanswered_requests(run)) == [code]
 
 
 @pytest.mark.parametrize(
@@ -808,6 +839,20 @@ def test_a_request_is_not_named_if_its_operation_never_succeeded(tmp_path: Path)
     found = findings(simulate(tmp_path, "", KAFKA))
     find(found, "never-ok")
     assert "request-never-ok" not in codes(found)
+
+
+def test_a_request_is_named_although_nodes_also_send_that_type(tmp_path: Path) -> None:
+    mistake = f"node.send('lin-kv', msg['body']); {CRASH}"
+    run = simulate(tmp_path, broken_kafka(tmp_path, LIST_OFFSETS, mistake), KAFKA)
+    find(findings(run), "request-never-ok", type=LIST_OFFSETS)
+
+
+def test_no_request_is_named_in_a_trial_or_in_a_run_that_stopped_early(tmp_path: Path) -> None:
+    run = simulate(tmp_path, broken_kafka(tmp_path, LIST_OFFSETS, CRASH), KAFKA)
+    trial = replace(run, known_options=replace(run.options, trial=True))
+    assert not list(node_bugs.never_ok_requests(trial))
+    run.metadata.interruption = Finding("interrupted")
+    assert not list(node_bugs.never_ok_requests(run))
 
 
 def test_a_silent_node_does_not_hide_the_error_of_another(tmp_path: Path) -> None:

@@ -212,7 +212,8 @@ def acquire_twice():
 node.after(0.1, acquire_twice)
 with lock:
     time.sleep(0.2)
-    threading.Event().wait(0.01)"""
+    try: threading.Event().wait(0.01)
+    except: pass"""
     find(problems(simulate_one_echo(tmp_path, code)), "cannot-simulate", case="wait")
 
 

@@ -210,13 +210,9 @@ def _contains(value: Any, fields: Mapping[str, Any]) -> bool:
 
 def _cause(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
     """Returns the first cause of a timeout that the record proves, if any."""
-    if misaddressed := _misaddressed_reply(record, timeout, request):
-        return misaddressed
-    if _may_be_exiting(record, timeout, request.dest):
-        return None
-
     cause = (
-        _stuck_stdout(record, timeout, request)
+        _misaddressed_reply(record, timeout, request)
+        or _stuck_stdout(record, timeout, request)
         or _unread_stdin(record, timeout, request)
         or _unavailable_node(record, timeout, request)
         or _stalled_handler(record, timeout, request)
@@ -232,7 +228,7 @@ def _cause(record: Record, timeout: RequestTimeout, request: Envelope) -> Findin
 
 
 def _may_be_exiting(record: Record, timeout: RequestTimeout, node: str) -> bool:
-    """Whether a node's silence at a timeout, and the state of its pipes, may be due to its exit."""
+    """Whether the state of a node's pipes at a timeout may be due to its exit."""
     abort = record.metadata.abort
     if not abort or abort.code != "node-exited":
         return False
@@ -327,11 +323,15 @@ def _misaddressed_reply(
 def _stuck_stdout(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
     """Detects a reply without a newline, a closed stdout, or a node that has printed nothing."""
     node = request.dest
+    if _may_be_exiting(record, timeout, node):
+        return None
+
     pipes = timeout.pipes[node]
     report = partial(about_messages, "stdout-stuck", node, request)
-    # A pause can fall between a message and its newline. No node is paused during init.
-    is_excused = request.type != "init" and _was_stopped(record, timeout, request)
-    if pipes.partial_bytes and not is_excused:
+    # A pause can fall between a message and its newline.
+    stop = _first_stop(record, node, timeout.time - PIPE_LAG, timeout.time)
+    is_paused = stop is not None and stop[1] == "paused"
+    if pipes.partial_bytes and not is_paused:
         return report(case="no-newline", size=pipes.partial_bytes, output=pipes.partial_line)
     if pipes.is_closed:
         return report(case="closed")
@@ -352,6 +352,9 @@ def _unread_stdin(record: Record, timeout: RequestTimeout, request: Envelope) ->
         case = "waiting"
     else:
         case = None
+    # A deadlock is reported even before an exit, because a node may crash when it gives up waiting.
+    if case != "waiting" and _may_be_exiting(record, timeout, request.dest):
+        return None
     return about_messages(
         "stdin-unread", request.dest, request, case=case, chain=chain, until=timeout.time
     )
