@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from typing import get_args
 
+import pytest
+
 from support.anomalies import history, one_by_one
-from support.diagnostics import example, examples, record_of
+from support.diagnostics import example, examples, exited, record_of
 from support.findings import RENDERING_FAILED
 from workbench.model import edn
 from workbench.model.finding import Code, Finding
@@ -32,6 +34,27 @@ def test_each_template_case_and_hint_has_an_example() -> None:
         outputs = [each.details.get("output", "") for each in findings if each.code == code]
         for pattern in hints:
             assert any(re.search(pattern, output) for output in outputs), pattern
+
+
+@pytest.mark.parametrize(
+    ("prefix", "is_path_lookup"),
+    [
+        ("/usr/bin/env: 'ruby'", True),
+        ("///usr/bin/env: \u2018jbang\u2019", True),
+        ("env: ruby", True),  # BSD
+        ("env: can't execute 'ruby'", True),  # BusyBox
+        ("env: './node'", False),
+        ("env: 'ruby\\r'", False),
+        ("env: cannot change directory to 'build'", False),
+        ("cat: config.env", False),
+        ("dotenv: config.env", False),
+    ],
+)
+def test_only_a_program_that_env_looked_for_gets_the_hint_about_the_path(
+    prefix: str, is_path_lookup: bool
+) -> None:
+    finding = exited(127, "starting", f"{prefix}: No such file or directory")
+    assert ("PATH" in render(finding, record_of([]))) == is_path_lookup
 
 
 def test_findings_render_the_same_after_a_round_trip_through_edn() -> None:

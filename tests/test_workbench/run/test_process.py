@@ -6,6 +6,7 @@ import asyncio
 import os
 import select
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -149,14 +150,50 @@ def test_a_signal_without_a_name_is_reported_by_its_number() -> None:
 
 
 @pytest.mark.parametrize(
-    ("first_line", "case"), [("#!/bin/sh\r\n", "no-interpreter"), ("print(1)\n", "no-shebang")]
+    ("name", "first_line", "case"),
+    [
+        ("node.sh", "#!/bin/sh\r\n", "no-interpreter"),
+        ("node", "print(1)\n", "no-shebang"),
+        ("node.ts", '/// <reference types="node" />\n', "no-shebang"),
+    ],
 )
 def test_program_that_cannot_be_executed_aborts_the_run(
-    first_line: str, case: str, tmp_path: Path
+    name: str, first_line: str, case: str, tmp_path: Path
 ) -> None:
-    argv = node(tmp_path)
-    (tmp_path / "node").write_bytes(first_line.encode())
+    argv = [*node(tmp_path), "--bin", str(runnable(tmp_path / name, first_line))]
     find(problems(run(tmp_path, argv)), "cannot-start", case=case, output=first_line)
+
+
+ONE_ECHO = """--time-limit 0.1 --operations '[0 0 :echo "x"]'"""
+
+
+@pytest.mark.parametrize(
+    ("name", "beginning"),
+    [
+        ("run.sh", "exec"),
+        ("run.sh", "\n#!/bin/bash\nexec"),
+        ("run.sh", "# Starts the node\n#!/bin/bash\nexec"),
+        ("Echo.java", "///usr/bin/env"),
+        ("echo.go", "//usr/bin/env"),
+    ],
+)
+def test_shell_script_needs_no_shebang(name: str, beginning: str, tmp_path: Path) -> None:
+    argv = node(tmp_path, start="assert sys.argv[1:] == ['a b']")
+    script = runnable(tmp_path / name, f'{beginning} "$(dirname "$0")/node" "$@"; exit\n')
+    record = run(tmp_path, [*argv, "--bin", str(script)], f"{ONE_ECHO} -- 'a b'")
+    assert [op.type for op in record.history] == ["invoke", "ok"]
+
+
+def test_binary_is_not_passed_to_the_shell_whatever_its_name(tmp_path: Path) -> None:
+    binary = shutil.copy("/bin/sh", tmp_path / "run.sh")
+    record = run(tmp_path, [*node(tmp_path), "--bin", str(binary)], "-- -c 'exit 42'")
+    find(problems(record), "node-exited", status=42)
+
+
+def test_exit_of_a_script_names_the_script_and_not_the_shell(tmp_path: Path) -> None:
+    script = str(runnable(tmp_path / "run.sh", "exit 3\n"))
+    record = run(tmp_path, [*node(tmp_path), "--bin", script])
+    find(problems(record), "node-exited", status=3, program=script)
 
 
 def test_run_stops_when_the_workbench_cannot_write_to_stdout(tmp_path: Path) -> None:
@@ -169,7 +206,7 @@ def test_run_stops_when_the_workbench_cannot_write_to_stdout(tmp_path: Path) -> 
 
 def test_closed_stdout_explains_a_timeout(tmp_path: Path) -> None:
     argv = node(tmp_path, serve="os.close(1); threading.Event().wait()")
-    record = run(tmp_path, argv, """--time-limit 0.1 --operations '[0 0 :echo "x"]'""")
+    record = run(tmp_path, argv, ONE_ECHO)
     assert matches(findings(record)[0], "stdout-stuck", case="closed")
 
 

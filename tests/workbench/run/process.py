@@ -182,9 +182,11 @@ class Process:
         It gets its own process group, so that Ctrl-C reaches only the workbench, and a kill also
         reaches the node's children.
         """
+        program = self._argv[0]
+        argv = ["/bin/sh", *self._argv] if _needs_shell(program) else self._argv
         try:
             process = subprocess.Popen(
-                self._argv,
+                argv,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
@@ -194,7 +196,7 @@ class Process:
                 preexec_fn=self._guard.register_self,
             )
         except OSError as error:
-            raise _start_failure(self._argv[0], error) from error
+            raise _start_failure(program, error) from error
         self._process = process
 
         assert process.stdin and process.stdout and process.stderr
@@ -291,22 +293,41 @@ class Process:
             self.poll()
 
 
+def _needs_shell(program: str) -> bool:
+    """Whether a file is evidently a shell script, but does not begin with #!.
+
+    Maelstrom's JVM gives /bin/sh every file that the kernel cannot execute. We do not, because code
+    in another language can do harm as shell commands: `a > b` truncates the file b.
+    """
+    line = _first_line(program)
+    is_binary = b"\0" in line
+    if is_binary or line.startswith(b"#!"):
+        return False
+    # "//usr/bin/env ..." is a command to the shell, and a comment to Java or Go.
+    return program.endswith(".sh") or line.startswith((b"//usr/", b"///usr/"))
+
+
+def _first_line(program: str) -> bytes:
+    """Returns the beginning of a file's first line, or b"" if the file cannot be read."""
+    try:
+        with open(program, "rb") as file:
+            return file.readline(MAX_EXCERPT_CHARS)
+    except OSError:
+        return b""
+
+
 def _start_failure(program: str, error: OSError) -> Aborted:
     """Returns the error for a program that cannot be executed.
 
     The error includes the program's first line, so that the diagnostic can detect a bad #! line.
     """
-    first_line = b""
-    with suppress(OSError), open(program, "rb") as file:
-        first_line = file.readline(MAX_EXCERPT_CHARS)
-
     cases: dict[int | None, str] = {errno.ENOENT: "no-interpreter", errno.ENOEXEC: "no-shebang"}
     return Aborted(
         "cannot-start",
         program=program,
         case=cases.get(error.errno),
         error=error.strerror or str(error),
-        output=excerpt(first_line),
+        output=excerpt(_first_line(program)),
     )
 
 

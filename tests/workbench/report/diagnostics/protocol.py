@@ -22,6 +22,7 @@ CRLF_HINT = (
     "endings: perl -pi -e 's/\\r$//' {program:shell}"
 )
 FIELD_TYPES = {"src": "a string", "dest": "a string", "body": "an object", "id": "an integer"}
+INTERPRETERS = {".js": "node", ".rb": "ruby"}  # by a script's suffix
 
 # Hints for common mistakes, keyed by finding code and then by a regex that is matched against the
 # node's output. The first match overrides the template's hint.
@@ -34,6 +35,9 @@ OUTPUT_HINTS: dict[Code, dict[str, str]] = {
         r"No module named 'node'": "Set PYTHONPATH={node_py.parent:shell}, or link node.py "
         "next to the program:\nln -s {node_py:shell} {program_dir:shell}",
         r"env: .*(\r|\\r)": CRLF_HINT,
+        # env searches the PATH only for a name without a slash.
+        r"(?m)(^|/)env: (can't execute )?[^/\s]+: No such file": "Install the program that env "
+        "could not find, or add its folder to the PATH.",
         r"No such file or directory|Unable to access jarfile|Cannot find module": "As in "
         "Maelstrom, nodes run in the system's temporary directory. Use absolute paths.",
     },
@@ -200,13 +204,14 @@ TEMPLATES: dict[Code, Template] = {
             "no-interpreter": case("its interpreter or dynamic loader does not exist"),
             "no-shebang": case(
                 "it is not a binary for this machine, and has no #! line",
-                "Start a script with a line such as #!/usr/bin/env {interpreter}. For a compiled "
-                "language, pass the binary, or a shell script that runs it with exec.",
+                "Start a script with a line such as #!/usr/bin/env {interpreter}, or #!/bin/sh for "
+                "a shell script. For a compiled language, pass the binary, or a shell script that "
+                "runs it with exec.",
             ),
             "no-constant": case("--constants sets {names:and}, which the program does not define"),
         },
         extra=lambda fields: {
-            "interpreter": "node" if fields.details["program"].endswith(".js") else "python3"
+            "interpreter": INTERPRETERS.get(Path(fields.details["program"]).suffix, "python3")
         },
     ),
     "setup-timeout": Template(
