@@ -791,30 +791,28 @@ CRASH = "raise RPCError(13, 'no')"
 
 @pytest.mark.parametrize("node_count", [1, 3])
 @pytest.mark.parametrize("type", [LIST_OFFSETS, "commit_offsets"])
+@pytest.mark.parametrize("code", [13, 20, 22])
 def test_a_request_that_always_fails_is_named_although_its_operation_can_succeed(
-    type: str, node_count: int, tmp_path: Path
+    code: int, type: str, node_count: int, tmp_path: Path
 ) -> None:
-    program = broken_kafka(tmp_path, type, CRASH)
+    program = broken_kafka(tmp_path, type, f"raise RPCError({code}, 'no')")
     run = simulate(tmp_path, program, f"{KAFKA} --node-count {node_count}")
     count = sum(message.type == type for message in run.messages)
     note = find(findings(run), "request-never-ok", type=type, case=None)
-    assert note.details["outcomes"] == [[count, "error", "13", '"no"']]
+    assert note.details["outcomes"] == [[count, "error", str(code), '"no"']]
     assert run.valid == (type == LIST_OFFSETS)
 
 
 @pytest.mark.parametrize(
-    ("mistake", "when", "is_named"),
-    [
-        (CRASH, "number != 5", False),
-        ("raise RPCError(20 + number % 3, 'no')", "True", False),
-        ("raise RPCError(13 if number <= 2 else 20, 'no')", "True", False),
-        ("raise RPCError(13 if number <= 3 else 20, 'no')", "True", True),
-    ],
+    ("when", "seconds", "requests", "is_named"),
+    [("True", 3, 2, False), ("True", 3.5, 3, True), ("number != 4", 4, 4, False)],
 )
 def test_a_request_is_named_only_after_several_failures_and_no_success(
-    mistake: str, when: str, is_named: bool, tmp_path: Path
+    when: str, seconds: float, requests: int, is_named: bool, tmp_path: Path
 ) -> None:
-    run = simulate(tmp_path, broken_kafka(tmp_path, LIST_OFFSETS, mistake, when), KAFKA)
+    program = broken_kafka(tmp_path, LIST_OFFSETS, CRASH, when)
+    run = simulate(tmp_path, program, f"{KAFKA} --time-limit {seconds}")
+    assert sum(message.type == LIST_OFFSETS for message in run.messages) == requests
     assert ("request-never-ok" in codes(findings(run))) == is_named
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from workbench.checkers import raft
 from workbench.clock import SECOND
-from workbench.explain.outcomes import TIMEOUT_ERRORS, failure_details, is_failure
+from workbench.explain.outcomes import TIMEOUT_ERRORS, failure_details
 from workbench.explain.timeouts import about_messages, carries, silent_nodes
 from workbench.model import tracebacks
 from workbench.model.finding import Finding, Severity, merge_findings
@@ -85,6 +85,7 @@ def never_ok_requests(record: Record) -> Iterator[Finding]:
     """Reports each type of client request that never succeeded, although its operation did.
 
     In kafka, an empty poll needs no commit_offsets, and a final assign no list_committed_offsets.
+    Errors 20 to 22 count too, because a handler may be passing them on from a service.
     """
     if record.metadata.early_end or record.options.may_reject_everything:
         return
@@ -93,7 +94,7 @@ def never_ok_requests(record: Record) -> Iterator[Finding]:
     gap_start, gap_end = record.gap
 
     for type, completions in _never_ok_types(record).items():
-        if sum(map(is_failure, completions)) < MIN_FAILURES_OF_A_TYPE:
+        if len(completions) < MIN_FAILURES_OF_A_TYPE:
             continue
         if type in ok_kinds:
             continue  # the history shows a success in the journal's gap
