@@ -117,7 +117,7 @@ def test_a_deadlock_is_explained_although_the_node_then_gives_up_and_exits(
     [
         (Pipes(is_closed=True), "n0", 0.3, []),
         (Pipes(is_closed=True), "n1", 0.3, []),
-        (Pipes(partial_bytes=2), "n0", 0.3, []),
+        (Pipes(partial_bytes=2), "n0", 0.3, ["stdout-stuck"]),
         (Pipes(unread_since=5), "n0", 0.3, []),
         (Pipes(unread_since=5, is_closed=True), "n0", 5, []),
         (Pipes(is_closed=True), "n1", 5, ["stdout-stuck"]),
@@ -125,7 +125,7 @@ def test_a_deadlock_is_explained_although_the_node_then_gives_up_and_exits(
         (Pipes(unread_since=5), "n0", 5, ["stdin-unread"]),
     ],
 )
-def test_a_node_that_may_be_exiting_is_not_blamed_for_its_pipes(
+def test_a_node_that_may_be_exiting_is_blamed_only_for_a_missing_newline(
     pipes: Pipes, exited: str, delay: float, expected: list[str], tmp_path: Path
 ) -> None:
     """A request to n0 times out, and `delay` seconds later, a node's exit ends the run."""

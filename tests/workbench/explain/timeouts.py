@@ -323,9 +323,6 @@ def _misaddressed_reply(
 def _stuck_stdout(record: Record, timeout: RequestTimeout, request: Envelope) -> Finding | None:
     """Detects a reply without a newline, a closed stdout, or a node that has printed nothing."""
     node = request.dest
-    if _may_be_exiting(record, timeout, node):
-        return None
-
     pipes = timeout.pipes[node]
     report = partial(about_messages, "stdout-stuck", node, request)
     # A pause can fall between a message and its newline.
@@ -333,6 +330,10 @@ def _stuck_stdout(record: Record, timeout: RequestTimeout, request: Envelope) ->
     is_paused = stop is not None and stop[1] == "paused"
     if pipes.partial_bytes and not is_paused:
         return report(case="no-newline", size=pipes.partial_bytes, output=pipes.partial_line)
+
+    # An exit excuses only the cases below, because a missing newline may have caused the crash.
+    if _may_be_exiting(record, timeout, node):
+        return None
     if pipes.is_closed:
         return report(case="closed")
     has_printed = record.sent_by(node, request.sent_at, timeout.time)
