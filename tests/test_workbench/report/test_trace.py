@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -262,6 +263,33 @@ def test_duplicated_message_is_marked_and_not_folded(tmp_path: Path) -> None:
     sent[1].received_at.append(50 * MILLISECOND)
     lines = build_trace(Record(options("-w lin-kv"), tmp_path, [], Journal(sent)))
     assert [line.text for line in lines] == ["vote", "vote  (duplicate arrives at 0.050)"]
+
+
+@pytest.mark.parametrize(
+    ("dest", "type", "reply", "count", "shown"),
+    [
+        ("lin-kv", "write", "write_ok", 2, 2),
+        ("seq-kv", "cas", "cas_ok", 9, 9),
+        ("lin-kv", "write", None, 2, 2),
+        ("lin-kv", "write", "write_ok", 10, 1),  # these are folded as similar
+        ("lin-kv", "cas", "error", 2, 1),
+        ("lin-kv", "read", "read_ok", 2, 1),
+        ("n1", "write", "write_ok", 2, 1),
+    ],
+)
+def test_updates_of_a_service_are_not_folded_as_identical(
+    dest: str, type: str, reply: str | None, count: int, shown: int, tmp_path: Path
+) -> None:
+    """The heartbeats between the updates are still folded."""
+    sent: list[Message] = []
+    for ms in range(1, count + 1):
+        sent.append(("n0", dest, ms, ms, {"type": type, "msg_id": ms}, ""))
+        if reply:
+            sent.append((dest, "n0", ms, ms, {"type": reply, "in_reply_to": ms}, ""))
+        sent.append(("n0", "n2", ms, ms, {"type": "beat"}, ""))
+
+    lines = build_trace(Record(options("-w lin-kv"), tmp_path, [], Journal(envelopes(*sent))))
+    assert Counter(line.text.split()[0] for line in lines) == {type: shown, "beat": 1}
 
 
 def test_long_list_of_objects_is_reduced_to_its_length() -> None:

@@ -20,6 +20,7 @@ from typing import Any
 
 from workbench.model import edn
 from workbench.model.journal import Envelope, mask_numbers
+from workbench.model.protocol import SERVICE_TYPES
 from workbench.model.record import Record
 from workbench.report import witness
 
@@ -63,6 +64,16 @@ class Exchange:
     @property
     def messages(self) -> list[Envelope]:
         return [self.request, self.reply] if self.reply else [self.request]
+
+    @property
+    def has_failed(self) -> bool:
+        return self.reply is not None and self.reply.type == "error"
+
+    @property
+    def updates_service(self) -> bool:
+        """Whether this is a write or a cas to a service, which is not known to have failed."""
+        is_update = self.request.type in ("write", "cas")
+        return is_update and self.request.dest in SERVICE_TYPES and not self.has_failed
 
     def includes_any(self, ids: Set[int]) -> bool:
         return any(message.id in ids for message in self.messages)
@@ -114,6 +125,9 @@ class Selection:
 
         def fold_key(exchange: Exchange, is_exact: bool) -> tuple[object, ...]:
             request = exchange.request
+            if is_exact and exchange.updates_service:
+                return (request.id,)  # a group of its own: a repeat may erase an update in between
+
             content = " ".join(
                 f"{message.payload} {message.lost} {max(1, len(message.received_at))}"
                 for message in exchange.messages
@@ -184,14 +198,13 @@ class Selection:
 
         distances = self._distances_from_anomaly()
         for exchange, shared, distance in zip(self.exchanges, clues, distances, strict=True):
-            request, reply = exchange.request, exchange.reply
+            request = exchange.request
             involves_suspect = request.src in suspects or request.dest in suspects
-            has_failed = reply is not None and reply.type == "error"
 
             weight = sum(1 / frequency[clue] for clue in shared)
             if not suspects or (involves_suspect and not exchange.has_client):
                 weight += TYPE_WEIGHT / frequency[request.type]
-            if not is_write(request) or has_failed:
+            if not is_write(request) or exchange.has_failed:
                 weight /= 2
             exchange.weight = weight / math.sqrt(1 + distance)
 
