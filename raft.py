@@ -2262,7 +2262,7 @@ def brief(value: Any) -> str:
         return "[...]" if type(value) is list else "{...}"
     if value is None:
         return ""
-    return shorten(value if type(value) is str else encode(value))
+    return shorten(str(value) if type(value) in (str, int) else encode(value))
 
 
 HASH_BITS = 64
