@@ -265,6 +265,13 @@ def test_duplicated_message_is_marked_and_not_folded(tmp_path: Path) -> None:
     assert [line.text for line in lines] == ["vote", "vote  (duplicate arrives at 0.050)"]
 
 
+def traced_types(folder: Path, sent: list[Message]) -> Counter[str]:
+    """Counts the lines of a trace by the type of their first message."""
+    journal = Journal(envelopes(*sent))
+    run = Record(options("-w g-counter"), folder, [], journal, Metadata(clients=["c1"]))
+    return Counter(line.text.split()[0] for line in build_trace(run))
+
+
 @pytest.mark.parametrize(
     ("dest", "type", "reply", "count", "shown"),
     [
@@ -281,15 +288,25 @@ def test_updates_of_a_service_are_not_folded_as_identical(
     dest: str, type: str, reply: str | None, count: int, shown: int, tmp_path: Path
 ) -> None:
     """The heartbeats between the updates are still folded."""
-    sent: list[Message] = []
+    sent: list[Message] = [("c1", "n0", 1, 1, {"type": "add", "msg_id": 1}, "")]
     for ms in range(1, count + 1):
         sent.append(("n0", dest, ms, ms, {"type": type, "msg_id": ms}, ""))
         if reply:
             sent.append((dest, "n0", ms, ms, {"type": reply, "in_reply_to": ms}, ""))
         sent.append(("n0", "n2", ms, ms, {"type": "beat"}, ""))
+    sent.append(("n0", "c1", 20, 20, {"type": "add_ok", "in_reply_to": 1}, ""))
 
-    lines = build_trace(Record(options("-w lin-kv"), tmp_path, [], Journal(envelopes(*sent))))
-    assert Counter(line.text.split()[0] for line in lines) == {type: shown, "beat": 1}
+    assert traced_types(tmp_path, sent) == {"add": 1, type: shown, "beat": 1, "add_ok": 1}
+
+
+def test_updates_of_a_service_are_folded_after_the_last_client_write(tmp_path: Path) -> None:
+    sent: list[Message] = [
+        ("c1", "n0", 1, 1, {"type": "add", "msg_id": 1}, ""),
+        ("n0", "c1", 1, 1, {"type": "add_ok", "in_reply_to": 1}, ""),
+        *(("n0", "lin-kv", ms, ms, {"type": "write"}, "") for ms in (10, 20, 30)),
+        ("c1", "n0", 40, 40, {"type": "read", "msg_id": 2}, ""),
+    ]
+    assert traced_types(tmp_path, sent)["write"] == 1
 
 
 def test_long_list_of_objects_is_reduced_to_its_length() -> None:

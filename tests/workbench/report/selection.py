@@ -122,11 +122,12 @@ class Selection:
         across a barrier; see `_barriers`.
         """
         client_barriers, server_barriers = self._barriers(exchanges)
+        updates = _updates_to_show(exchanges)
 
         def fold_key(exchange: Exchange, is_exact: bool) -> tuple[object, ...]:
             request = exchange.request
-            if is_exact and exchange.updates_service:
-                return (request.id,)  # a group of its own: a repeat may erase an update in between
+            if is_exact and request.id in updates:
+                return (request.id,)  # a group of its own
 
             content = " ".join(
                 f"{message.payload} {message.lost} {max(1, len(message.received_at))}"
@@ -336,6 +337,18 @@ def _exchanges(record: Record) -> list[Exchange]:
             reply_ids.add(reply.id)
         exchanges.append(Exchange(message, reply, has_client=bool(clients)))
     return exchanges
+
+
+def _updates_to_show(exchanges: list[Exchange]) -> set[int]:
+    """Returns the ids of the service updates that must not be folded as identical.
+
+    A repeated update may erase what was stored in between. Those after the end of the last client
+    write are left out, or a node that saves its state periodically would fill the trace while it
+    waits for the final reads.
+    """
+    writes = (each for each in exchanges if each.has_client and is_write(each.request))
+    end = max((write.messages[-1].id for write in writes), default=0)
+    return {each.request.id for each in exchanges if each.updates_service and each.request.id < end}
 
 
 def _stale_reads(record: Record) -> set[int]:
