@@ -154,7 +154,7 @@ def test_a_signal_without_a_name_is_reported_by_its_number() -> None:
     [
         ("node.sh", "#!/bin/sh\r\n", "no-interpreter"),
         ("node", "print(1)\n", "no-shebang"),
-        ("node.ts", '/// <reference types="node" />\n', "no-shebang"),
+        ("node.shard.ts", '/// <reference types="node" />\n', "no-shebang"),
     ],
 )
 def test_program_that_cannot_be_executed_aborts_the_run(
@@ -162,6 +162,13 @@ def test_program_that_cannot_be_executed_aborts_the_run(
 ) -> None:
     argv = [*node(tmp_path), "--bin", str(runnable(tmp_path / name, first_line))]
     find(problems(run(tmp_path, argv)), "cannot-start", case=case, output=first_line)
+
+
+def test_program_that_was_deleted_aborts_the_run(tmp_path: Path) -> None:
+    record = Record(parse(node(tmp_path)[1:]), tmp_path)
+    (tmp_path / "node").unlink()
+    execute(record)
+    find(problems(record), "cannot-start")
 
 
 ONE_ECHO = """--time-limit 0.1 --operations '[0 0 :echo "x"]'"""
