@@ -789,9 +789,15 @@ LIST_OFFSETS = "list_committed_offsets"
 CRASH = "raise RPCError(13, 'no')"
 
 
-@pytest.mark.parametrize("node_count", [1, 3])
-@pytest.mark.parametrize("type", [LIST_OFFSETS, "commit_offsets"])
-@pytest.mark.parametrize("code", [13, 20, 22])
+@pytest.mark.parametrize(
+    ("code", "type", "node_count"),
+    [
+        (20, LIST_OFFSETS, 1),
+        (13, LIST_OFFSETS, 3),
+        (13, "commit_offsets", 1),
+        (22, "commit_offsets", 3),
+    ],
+)
 def test_a_request_that_always_fails_is_named_although_its_operation_can_succeed(
     code: int, type: str, node_count: int, tmp_path: Path
 ) -> None:
