@@ -342,9 +342,9 @@ def _exchanges(record: Record) -> list[Exchange]:
 def _updates_to_show(exchanges: list[Exchange]) -> set[int]:
     """Returns the ids of the service updates that must not be folded as identical.
 
-    A repeated update may erase what was stored in between. Those after the end of the last client
-    write are left out, or a node that saves its state periodically would fill the trace while it
-    waits for the final reads.
+    A repeated update may erase what was stored in between. Once the last client write has ended,
+    updates are folded as usual. Otherwise, a node that saves its state periodically would fill the
+    trace while it waits for the final reads.
     """
     writes = (each for each in exchanges if each.has_client and is_write(each.request))
     end = max((write.messages[-1].id for write in writes), default=0)
