@@ -244,7 +244,8 @@ TEMPLATES: dict[Code, Template] = {
         cases={
             "no-newline": case(
                 "at that time, the node's output on stdout did not end in a newline",
-                "End each message with a newline.",
+                "End each message with a newline. If the node already does, it may have been in "
+                "the middle of a message, and then the cause is elsewhere.",
                 "{output}",
             ),
             "closed": case(
