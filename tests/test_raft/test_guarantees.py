@@ -17,7 +17,17 @@ import raft
 from node import Body, Message, encode
 from raft import Map
 from support import ROOT
-from tools.cluster import READ, WRITE_OK, RaftCluster, close_files, write
+from tools.cluster import (
+    READ,
+    WRITE_OK,
+    RaftCluster,
+    Single,
+    close_files,
+    command,
+    take_snapshot,
+    write,
+    write_entries,
+)
 from workbench.run.virtual_node import Exited
 
 
@@ -268,6 +278,92 @@ def test_retries_and_pipelining_are_safe_if_a_retry_arrives_just_before_eviction
     cluster.request("n0", write(3))
     cluster.advance(1)
     assert cluster.answer(1000) == WRITE_OK and cluster.values() == [3, 3, 3]
+
+
+@pytest.fixture
+def three_cached_replies(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(raft, "SESSION_WINDOW", 3 * (raft.REPLY_OVERHEAD + len(encode(WRITE_OK))))
+
+
+@pytest.mark.usefixtures("three_cached_replies")
+def test_a_retry_is_safe_at_a_node_that_has_committed_the_write_but_not_applied_it() -> None:
+    """That node does not have the reply yet, and the leader has already evicted it."""
+    cluster = started()
+    cluster.apply_slowly("n1")
+    cluster.cut("n1")
+    for value in range(10):
+        cluster.ask("n0", {**write(value), "msg_id": 1000 + value})
+    cluster.heal()
+    cluster.until(lambda: cluster.rafts["n1"].commit_index == cluster.rafts["n0"].commit_index)
+    assert cluster.values()[1] < 5
+
+    reply = cluster.ask("n1", {**write(5), "msg_id": 1005})
+    cluster.advance(1)
+    assert cluster.values() == [9, 9, 9] and reply["code"] == 0
+
+
+@pytest.fixture(params=["kept running", "applied slowly", "restarted from a snapshot"])
+def after_eviction(
+    request: pytest.FixtureRequest, three_cached_replies: None, tmp_path: Path
+) -> Single:
+    """A leader that has applied six `write_entries`, and has evicted the first three replies."""
+    node = Single(folder=tmp_path)
+    if request.param == "applied slowly":
+        node.apply_slowly("n0")
+    node.hear("n1", "append_entries", term=1, entries=write_entries(*6 * [1]), leader_commit=6)
+    if request.param == "restarted from a snapshot":
+        take_snapshot(node.raft)
+        node.start("n0")
+    node.elect("n1")
+    node.reply("n1")
+    return node
+
+
+def forward_write(node: Single, value: int, checked_index: int) -> Body:
+    """Has n1 forward and acknowledge a write like those of `write_entries`. Returns its reply."""
+    msg_id = 1000 + value
+    node.hear("n1", "forward", commands=[command(write(value), msg_id, checked_index)])
+    node.reply("n1")
+    return node.answer(msg_id) or {}
+
+
+def test_a_late_copy_is_not_applied_if_its_reply_is_evicted(after_eviction: Single) -> None:
+    reply = forward_write(after_eviction, 3, checked_index=2)
+    assert after_eviction.values() == [6] and reply["code"] == 0
+
+
+def test_a_late_copy_gets_its_reply_until_that_is_evicted(after_eviction: Single) -> None:
+    assert forward_write(after_eviction, 4, checked_index=0) == WRITE_OK
+    assert after_eviction.values() == [6]
+    forward_write(after_eviction, 7, checked_index=6)
+    assert forward_write(after_eviction, 4, checked_index=0).get("code") == 0
+
+
+def test_a_write_is_applied_if_it_was_checked_against_all_evicted_replies(
+    after_eviction: Single,
+) -> None:
+    assert forward_write(after_eviction, 7, checked_index=3) == WRITE_OK
+    assert after_eviction.values() == [7]
+
+
+@pytest.mark.usefixtures("three_cached_replies")
+def test_a_node_that_has_installed_a_snapshot_skips_the_same_copies_as_its_peers() -> None:
+    cluster = started()
+    cluster.ask("n0", write("first"))  # n2 caches a reply, which the snapshot must replace
+    cluster.advance(1)
+    cluster.cut("n2")
+    cluster.advance(1)
+    cluster.request("n1", write("old"))
+    (forward,) = cluster.mail
+    for value in range(5):
+        cluster.ask("n0", write(value))
+        take_snapshot(cluster.rafts["n0"])
+    cluster.heal()
+    cluster.until(lambda: "installed a snapshot" in cluster.log_of("n2"))
+
+    cluster.mail.append(forward)
+    cluster.advance(1)
+    assert cluster.values() == [4, 4, 4]
 
 
 def test_retries_and_pipelining_are_safe_in_a_reused_data_dir(tmp_path: Path) -> None:
@@ -553,6 +649,18 @@ def test_snapshots_keep_memory_bounded_by_counting_long_errors(
     for _ in range(40):
         cluster.ask("n0", {"type": "cas", "key": 1, "from": "\U0001f601" * 100, "to": 0})
     assert sum(map(len, cluster.servers["n0"].snapshot())) < 1.5 * raft.SESSION_WINDOW
+
+
+@pytest.mark.usefixtures("three_cached_replies")
+def test_a_large_reply_evicts_as_many_small_ones_as_it_needs() -> None:
+    cluster = started(1)
+    for value in range(3):
+        cluster.ask("n0", write(value))
+    cluster.ask("n0", txn(["w", 1, "x" * (raft.SESSION_WINDOW // 2)]))
+    assert len(cluster.servers["n0"].sessions.replies) == 1
+    for value in range(3):
+        cluster.ask("n0", write(value))
+    assert len(cluster.servers["n0"].sessions.replies) == 3
 
 
 def test_snapshots_keep_memory_and_disk_within_a_multiple_of_the_data(

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -31,7 +32,6 @@ from raft import (
     HardState,
     Log,
     Map,
-    Raft,
     ReplicatedServer,
     Server,
     Storage,
@@ -46,10 +46,12 @@ from tools.cluster import (
     command,
     entries,
     role_of,
+    take_snapshot,
     terms,
     write,
+    write_entries,
 )
-from tools.world import InProcessNode, World
+from tools.world import World
 
 LARGE = "x" * 90_000  # three writes of this value fill a message
 
@@ -348,6 +350,16 @@ def test_5_3_a_delayed_rejection_is_ignored() -> None:
     node.reply("n2", next_request(node, "n2"))
     node.reply("n2", delayed, success=False, next_index=1)
     assert next_request(node, "n2")["prev_log_index"] == 3
+
+
+def test_5_3_a_delayed_heartbeat_does_not_lower_the_commit_index() -> None:
+    node = Single("n1")
+    node.apply_slowly("n1")
+    node.hear("n0", "append_entries", term=1, entries=write_entries(1, 1, 1), leader_commit=3)
+    assert node.values() == [1]
+    node.hear("n0", "append_entries", leader_commit=0)
+    node.advance(TICK)
+    assert node.values() == [3]
 
 
 def test_5_3_a_message_ends_with_the_entry_that_reaches_the_size_limit() -> None:
@@ -690,10 +702,9 @@ def short_logs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raft.SNAPSHOT_THRESHOLD", 0)
 
 
-def take_snapshot(raft: Raft) -> None:
-    """Makes a node take a snapshot now, however short its log is."""
-    assert isinstance(raft.node, InProcessNode)
-    raft.node.take_turn(list, raft.snapshotter.take())
+@pytest.fixture
+def one_key_per_chunk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raft.CHUNK_SIZE", 1)
 
 
 def write_and_compact(node: Single) -> None:
@@ -832,6 +843,40 @@ def test_7_a_slow_follower_finishes_its_snapshot_while_the_leader_takes_others()
     assert (request["prev_log_index"], len(request["entries"])) == (3, 3)
 
 
+def test_7_the_leader_sends_the_chunk_that_the_follower_asks_for() -> None:
+    """A follower that restarts during a transfer asks for the first chunk again."""
+    node = leader_sending_a_snapshot()
+    for number in (1, 2, 0):
+        node.reply("n2", next_chunk=number)
+        assert last_request(node, "n2")["chunk_number"] == number
+
+
+def test_7_a_rejected_heartbeat_does_not_restart_a_transfer() -> None:
+    node = leader_sending_a_snapshot()
+    node.reply("n2", next_chunk=1)
+    node.reply("n2", next_request(node, "n2"), success=False, next_index=2)
+    assert last_request(node, "n2")["chunk_number"] == 1
+
+
+@pytest.mark.parametrize("reply", [{"done": True}, {"next_chunk": 2}], ids=["done", "not done"])
+def test_7_a_late_reply_to_an_earlier_transfer_does_not_affect_a_later_one(reply: Body) -> None:
+    node = leader_sending_a_snapshot()
+    unanswered = last_request(node, "n2")
+    node.reply("n2", next_request(node, "n2"), success=False, next_index=2)
+    node.reply("n2", done=True)  # to a repeat of that chunk
+
+    keep_leading(node, MIN_TIMEOUT + TICK)  # n2 falls behind again
+    for _ in range(2):
+        write_and_compact(node)
+    node.reply("n2", next_request(node, "n2"), success=False, next_index=4)
+    node.reply("n2", next_chunk=1)
+
+    node.reply("n2", unanswered, **reply)
+    node.reply("n2", next_request(node, "n2"), success=False, next_index=4)
+    request = last_request(node, "n2")
+    assert (request["last_included_index"], request["chunk_number"]) == (5, 1)
+
+
 def test_7_the_log_that_is_kept_for_a_slow_follower_is_bounded() -> None:
     node = leader_sending_a_snapshot()
     for _ in range(3 * MAX_SNAPSHOT_LAG):
@@ -846,6 +891,22 @@ def test_7_a_snapshot_ends_with_the_last_committed_entry() -> None:
     node.elect("n1")  # appends an uncommitted no-op in term 2
     take_snapshot(node.raft)
     assert node.raft.log.snapshot.last == (1, 10)
+
+
+def test_7_a_snapshot_has_the_position_of_the_last_applied_entry(tmp_path: Path) -> None:
+    node = Single(folder=tmp_path)
+    node.apply_slowly("n0")
+    node.hear("n1", "append_entries", term=2, entries=write_entries(1, 2, 2), leader_commit=3)
+    assert node.values() == [1]
+    take_snapshot(node.raft)
+
+    node.start("n0")  # its log now begins after the snapshot
+    node.elect("n1")
+    for _ in range(2):
+        node.reply("n2", success=False, next_index=1)
+    request = last_request(node, "n2")
+    assert (request["last_included_term"], request["last_included_index"]) == (1, 1)
+    assert request["term"] == 3
 
 
 def test_7_a_snapshot_replaces_a_log_that_lacks_its_last_entry(tmp_path: Path) -> None:
@@ -923,6 +984,101 @@ def test_7_a_snapshot_from_a_deposed_leader_is_rejected() -> None:
     assert node.raft.role.leader == "n2"
 
 
+def test_7_a_snapshot_can_be_the_first_message_of_a_term() -> None:
+    node = leader()
+    assert send_snapshot(node, "n2", 5, 2, term=3)["term"] == 3
+    assert not node.hear("n1", "append_entries", term=2)["success"]
+    node.request("n0", READ)
+    node.advance(TICK)
+    assert sent(node, "n2", "forward")
+    assert (node.raft.log.last, node.values()) == ((2, 5), [7])
+
+
+def test_7_each_chunk_resets_the_election_timer() -> None:
+    node = Single("n1")
+    first_chunk = chunks(5, 1, {1: 7})[0]
+    for _ in range(5):
+        node.hear("n0", "install_snapshot", **first_chunk | {"election_timeout": 1.0})
+        node.advance(0.99)
+    assert not sent(node, "n2", "request_vote")
+
+
+@pytest.mark.usefixtures("one_key_per_chunk")
+def test_7_a_chunk_that_is_repeated_or_out_of_order_is_ignored() -> None:
+    node = Single("n1")
+    bodies = chunks(5, 1, {1: 7, 2: 8})
+    replies = [node.hear("n0", "install_snapshot", **bodies[n]) for n in (1, 0, 2, 1, 1, 0, 2)]
+    assert [reply["next_chunk"] for reply in replies] == [0, 1, 1, 2, 2, 2, 3]
+    node.advance(TICK)
+    assert dict(node.server.state_machine.map) == {1: 7, 2: 8}
+
+
+@pytest.mark.usefixtures("one_key_per_chunk")
+@pytest.mark.parametrize(
+    ("peer", "term", "index"),
+    [("n0", 1, 6), ("n2", 2, 5), ("n2", 2, 4)],
+    ids=["same leader", "new leader, same index", "new leader, lower index"],
+)
+def test_7_the_chunks_of_two_transfers_are_not_mixed(peer: str, term: int, index: int) -> None:
+    """The snapshots have their keys in different orders, so a mix of them would lack a key."""
+    node = Single("n1")
+    earlier = chunks(5, 1, {1: 7, 2: 8})
+    later = chunks(index, 1, {2: 8, 1: 7})
+    for chunk in earlier[:-1]:
+        node.hear("n0", "install_snapshot", **chunk)
+    for chunk in later[:-1]:
+        node.hear(peer, "install_snapshot", **chunk | {"term": term})
+
+    assert not node.hear("n0", "install_snapshot", **earlier[-1])["done"]
+    node.hear(peer, "install_snapshot", **later[-1] | {"term": term})
+    node.advance(TICK)
+    assert node.raft.log.last == (1, index)
+    assert dict(node.server.state_machine.map) == {1: 7, 2: 8}
+
+
+def follower_installing_a_snapshot(folder: Path) -> Single:
+    """Returns n1 with all chunks of n0's snapshot up to index 2. Each of 10 keys takes a turn."""
+    node = Single("n1", folder=folder)
+    with patch("raft.CHUNK_SIZE", 1):
+        for chunk in chunks(2, 1, dict.fromkeys(range(10), 0)):
+            node.hear("n0", "install_snapshot", **chunk)
+    return node
+
+
+def test_7_a_snapshot_that_arrives_during_an_installation_is_installed_next(tmp_path: Path) -> None:
+    node = follower_installing_a_snapshot(tmp_path)
+    reply = send_snapshot(node, "n2", 5, 2)
+    no_chunk = {"chunk_number": reply["next_chunk"], "chunk": None}
+    poll = chunks(5, 2, {1: 7})[-1] | no_chunk
+    assert not node.hear("n2", "install_snapshot", **poll)["done"]
+    for _incarnation in range(2):
+        node.advance(0.1)
+        assert node.hear("n2", "install_snapshot", **poll)["done"]
+        assert dict(node.server.state_machine.map) == {1: 7}
+        node.start("n1")
+
+
+def test_7_entries_that_arrive_between_two_transfers_are_kept(tmp_path: Path) -> None:
+    node = follower_installing_a_snapshot(tmp_path)
+    assert node.hear("n2", "append_entries", term=2, entries=entries(1, 1, 2))["success"]
+    node.hear("n2", "install_snapshot", **chunks(5, 2, {1: 7})[0])
+    node.advance(0.1)
+    assert terms(node.raft) == [1, 1, 2]
+
+
+@pytest.mark.usefixtures("short_logs")
+def test_7_a_node_that_has_installed_a_snapshot_can_lead_and_take_its_own() -> None:
+    """It cannot keep entries for n2 back to its own first snapshot, because it never had them."""
+    node = Single()
+    node.hear("n1", "append_entries", term=1, entries=write_entries(1), leader_commit=1)
+    node.until(lambda: node.raft.log.snapshot.last == (1, 1))
+    send_snapshot(node, "n1", 5, 1)
+    node.elect("n1")
+    node.request("n0", write(LARGE))
+    keep_leading(node, 0.1)
+    assert node.raft.log.snapshot.last == (2, 7)
+
+
 # Section 8: clients
 
 
@@ -939,6 +1095,16 @@ def test_8_a_lost_request_is_forwarded_to_the_next_leader() -> None:
     cluster.cut("n0")
     assert cluster.ask("n1", write(7)) == {"type": "write_ok"}
     assert cluster.leader() != "n0"
+
+
+def test_8_a_batch_is_forwarded_to_the_next_leader_if_one_of_its_writes_is_unapplied() -> None:
+    node = Single("n1")
+    node.request("n1", {**write(1), "msg_id": 1001})  # a retry of the write in entry 1
+    node.request("n1", write(2))
+    node.hear("n0", "append_entries", term=1, entries=write_entries(1), leader_commit=1)
+    node.hear("n2", "append_entries", term=2)
+    (first,) = sent(node, "n0", "forward")
+    assert sent(node, "n2", "forward") == [first | {"term": 2}]
 
 
 def test_8_a_request_that_was_never_forwarded_fails_definitely() -> None:
@@ -1099,6 +1265,25 @@ def test_an_overloaded_leader_replies_with_an_indefinite_error(
 
 
 @pytest.mark.usefixtures("small_backlog")
+def test_a_committed_entry_counts_toward_the_backlog_until_it_is_applied() -> None:
+    node = leader()
+    node.apply_slowly("n0")
+    node.hear("n1", "forward", commands=[entry.command for entry in write_entries(1, 1, 1, 1)])
+    node.reply("n1")
+    assert node.ask("n0", READ)["code"] == 0
+
+
+@pytest.mark.usefixtures("small_backlog")
+def test_entries_of_earlier_terms_do_not_count_toward_the_backlog() -> None:
+    node = Single()
+    node.hear("n1", "append_entries", term=1, entries=write_entries(1, 1, 1))
+    node.elect("n1")
+    msg_ids = [node.request("n0", write(7)) for _ in range(2)]  # the no-op takes the third slot
+    keep_leading(node, 0.1)
+    assert [*map(node.answer, msg_ids)] == [WRITE_OK, WRITE_OK]
+
+
+@pytest.mark.usefixtures("small_backlog")
 def test_the_backlog_is_bounded_while_there_is_no_leader() -> None:
     node = Single("n1")
     replies = [node.answer(node.request("n1", write(7))) for _ in range(4)]
@@ -1149,6 +1334,42 @@ def test_6_4_a_reply_to_a_message_from_an_earlier_term_confirms_no_read() -> Non
     msg_id = node.request("n0", READ)
     node.reply("n2", old, success=False)
     assert not node.answer(msg_id)
+
+
+@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("node_id", ["n0", "n1"], ids=["at the leader", "at a follower"])
+def test_6_4_a_read_sees_a_write_that_only_followers_have_applied(node_id: str, size: int) -> None:
+    """A follower that is ahead of its leader acknowledges a retry from its own cache."""
+    cluster = RaftCluster(size)
+    cluster.deliver()
+    cluster.apply_slowly("n0")
+    for _ in range(50):
+        cluster.request("n0", write("old"))
+    msg_id = cluster.request("n0", write("new"))
+    cluster.until(lambda: cluster.values()[:2] == ["old", "new"])
+    assert cluster.call("n1", {**write("new"), "msg_id": msg_id}) == WRITE_OK
+    assert cluster.ask(node_id, READ)["value"] == "new"
+
+
+def test_6_4_each_read_waits_for_the_entries_that_were_committed_when_it_arrived() -> None:
+    node = leader()
+    node.apply_slowly("n0")
+    reads = {}  # the msg_ids, by the last value that was committed before them
+    for values in (range(10), range(10, 20)):
+        node.hear("n1", "forward", commands=[command(write(value)) for value in values])
+        node.reply("n1")
+        reads[values[-1]] = node.forward("n1", READ)
+    node.advance(TICK)
+    for value, msg_id in reads.items():
+        assert node.answer(msg_id) == {"type": "read_ok", "value": value}
+
+
+def test_6_4_a_read_is_served_even_if_later_entries_are_applied_first() -> None:
+    node = leader()
+    msg_id = node.request("n0", READ)
+    node.request("n0", write(7))
+    node.reply("n1", next_request(node, "n1"))
+    assert node.answer(msg_id) == {"type": "read_ok", "value": 7}
 
 
 def test_6_4_an_isolated_leader_serves_no_stale_reads() -> None:

@@ -78,12 +78,38 @@ def test_1_replies_to_an_earlier_incarnation_are_ignored() -> None:
 
 
 def test_1_replies_to_an_earlier_round_are_ignored() -> None:
+    """If they ended a round, the node would take the cluster for a new one."""
     node = blank()
     first_probes = {peer: node.requests_to(peer)[-1] for peer in node.peers("n1")}
-    finish_round(node)
+    finish_round(node, BLANK)
     for peer, probe in first_probes.items():
-        node.reply(peer, probe, term=3)
+        node.reply(peer, probe, **BLANK)
     assert not node.server.raft
+    finish_round(node)
+    assert node.raft.term == 3
+
+
+def test_1_replies_that_arrive_after_recovery_are_ignored() -> None:
+    """If they started Raft again, the node would forget its vote."""
+    node = blank()
+    finish_round(node, BLANK)
+    last_probes = {peer: node.requests_to(peer)[-1] for peer in node.peers("n1")}
+    finish_round(node, BLANK)
+    assert node.hear("n0", "request_vote", term=1)["vote_granted"]
+    for peer, probe in last_probes.items():
+        node.reply(peer, probe, **BLANK)
+    assert not grants_vote(node, 1, (0, 0))
+
+
+def test_1_an_error_counts_as_no_reply() -> None:
+    node = blank()
+    finish_round(node)
+    node.reply("n0", term=3)
+    error = {"type": "error", "code": 10, "in_reply_to": node.requests_to("n2")[-1]["msg_id"]}
+    node.nodes["n1"].receive({"src": "n2", "dest": "n1", "body": error})
+    assert not node.server.raft
+    finish_round(node)
+    assert node.server.raft
 
 
 def test_1_only_the_first_node_sends_at_startup() -> None:
@@ -154,6 +180,15 @@ def test_3_a_peer_that_restarts_costs_another_round() -> None:
     assert not node.server.raft
     finish_round(node, n2=restarted)
     assert node.server.raft
+
+
+def test_3_a_peer_that_restarts_with_its_file_reports_another_process_id(tmp_path: Path) -> None:
+    peer = Single("n2", folder=tmp_path)
+    process_id = peer.hear("n1", "probe")["process_id"]
+    assert peer.hear("n1", "probe")["process_id"] == process_id
+    peer.start("n2")
+    assert peer.server.raft
+    assert peer.hear("n1", "probe")["process_id"] != process_id
 
 
 # Step 4: the first start
@@ -333,6 +368,11 @@ def test_4_a_cluster_is_not_new_if_the_nodes_own_file_is_damaged(tmp_path: Path)
     assert not node.server.raft and node.hear("n1", "probe")["is_damaged"]
 
 
+def test_4_a_node_that_has_recovered_reports_no_damage(tmp_path: Path) -> None:
+    (tmp_path / "n1.raft").write_text("damaged")
+    assert not recovered(tmp_path).hear("n0", "probe")["is_damaged"]
+
+
 # Step 5: the node allows for any vote or entry that it may have forgotten
 
 
@@ -371,6 +411,14 @@ def test_5_the_node_does_not_campaign_until_it_has_caught_up() -> None:
     node.hear("n0", "append_entries", term=5, entries=entries(3, 3))
     node.advance(1)
     assert "request_vote" in types_sent(node)
+
+
+def test_5_the_first_node_does_not_campaign_when_it_rejoins() -> None:
+    """It does in a new cluster. Here, it could win with its empty log and a lagging peer's vote."""
+    node = blank(node_id="n0")
+    for _ in range(2):
+        finish_round(node, n1={"term": 3, "position": [3, 2]})
+    assert node.server.raft and "request_vote" not in types_sent(node)
 
 
 def test_5_the_node_reports_no_position_until_it_has_caught_up() -> None:

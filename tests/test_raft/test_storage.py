@@ -20,7 +20,17 @@ from node import Body
 from raft import Entry, RecordFile
 from support import ROOT
 from support.terminal import ENVIRONMENT
-from tools.cluster import DEFAULTS, READ, WRITE_OK, RaftCluster, Single, chunks, command, write
+from tools.cluster import (
+    DEFAULTS,
+    READ,
+    WRITE_OK,
+    RaftCluster,
+    Single,
+    chunks,
+    command,
+    take_snapshot,
+    write,
+)
 from workbench.run.virtual_node import Exited
 
 NODE_IDS = ["n0", "n1", "n2"]
@@ -77,6 +87,54 @@ def test_a_snapshot_replaces_entries(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert contents(node) == {"k0": 18, "k1": 19, "k2": 20}
 
 
+@pytest.fixture(params=["taken", "installed"])
+def restarted(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Single:
+    """n1, which has just restarted, and has yet to restore its snapshot, one key in each turn.
+
+    The snapshot holds the writes of 1, 2 and 3. Those of 4 and 5 follow it, and are uncommitted.
+    """
+    monkeypatch.setattr(raft, "CHUNK_SIZE", 1)
+    node = Single("n1", folder=tmp_path)
+    if request.param == "taken":
+        hear(node, "n0", append(1, (0, 0), 1, 2, 3))
+        hear(node, "n0", append(1, (3, 1)))
+        take_snapshot(node.raft)
+    else:
+        for chunk in chunks(3, 1, {"k1": 1, "k2": 2, "k0": 3}):
+            node.hear("n0", "install_snapshot", **chunk)
+        node.advance(0.1)
+    hear(node, "n0", append(1, (3, 1), 4, 5))
+    node.start("n1")
+    return node
+
+
+def test_a_restarted_node_has_every_chunk_of_its_snapshot(restarted: Single) -> None:
+    restarted.advance(0.1)
+    assert contents(restarted) == {"k1": 1, "k2": 2, "k0": 3}
+
+
+def test_messages_from_before_its_snapshot_do_not_set_a_restarted_node_back(
+    restarted: Single,
+) -> None:
+    assert hear(restarted, "n0", append(1, (1, 1), 2, 3, 4))["success"]
+    for chunk in chunks(2, 1, {"k1": 1, "k2": 2}):
+        assert restarted.hear("n0", "install_snapshot", **chunk)["done"]
+    assert hear(restarted, "n0", append(1, (5, 1)))["success"]
+    restarted.advance(0.1)
+    assert contents(restarted) == {"k0": 3, "k1": 4, "k2": 5}
+
+
+def test_a_conflicting_entry_after_a_snapshot_is_replaced(restarted: Single) -> None:
+    hear(restarted, "n2", append(2, (4, 1), 8))
+    for _incarnation in range(2):
+        assert hear(restarted, "n2", append(2, (5, 2)))["success"]
+        restarted.advance(0.1)
+        assert contents(restarted) == {"k0": 3, "k1": 4, "k2": 8}
+        restarted.start("n1")
+
+
 def test_entries_are_stored_if_the_same_turn_truncates_others(tmp_path: Path) -> None:
     node = Single("n1", folder=tmp_path)
     hear(node, "n0", append(1, (0, 0), 1, 2, 3))
@@ -119,6 +177,19 @@ def test_an_abandoned_snapshot_leaves_no_trace_in_the_next(tmp_path: Path) -> No
     node.start("n1")
     node.advance(0.1)
     assert contents(node) == {"k0": 3}
+
+
+def test_an_abandoned_snapshot_leaves_no_trace_in_one_that_the_node_takes(tmp_path: Path) -> None:
+    node = Single("n1", folder=tmp_path)
+    for chunk in chunks(2, 1, {"k1": 1, "k2": 2}):
+        node.hear("n0", "install_snapshot", **chunk)
+    hear(node, "n0", append(1, (0, 0), 1, 2))  # overtakes the installation
+    hear(node, "n0", append(1, (1, 1)))
+    node.advance(0.1)
+    take_snapshot(node.raft)
+    node.start("n1")
+    node.advance(0.1)
+    assert contents(node) == {"k1": 1}
 
 
 @pytest.mark.parametrize("operation", ["os.pwrite", "raft.sync", "os.rename"])

@@ -17,6 +17,7 @@ from typing import Any, Generic, TypeVar
 from node import Body, Message, Node, encode
 from raft import (
     NO_OP,
+    TIME_SLICE,
     Entry,
     HardState,
     Leader,
@@ -54,6 +55,14 @@ def entries(*terms: int) -> list[Entry]:
     return [Entry(term, NO_OP) for term in terms]
 
 
+def write_entries(*terms: int) -> list[Entry]:
+    """Returns a log with these terms. Entry i writes i to key 1, and has the msg_id 1000 + i."""
+    return [
+        Entry(term, command(write(index), msg_id=1000 + index, checked_index=index - 1))
+        for index, term in enumerate(terms, start=1)
+    ]
+
+
 def terms(raft: Raft) -> list[int]:
     """Returns the terms of the entries in a node's log."""
     return [entry.term for entry in raft.log.after(raft.log.base)]
@@ -66,6 +75,12 @@ def chunks(index: int, term: int, items: dict[Any, Any]) -> list[Body]:
     snapshot = Snapshot(Position(term, index), tuple(server.snapshot()))
     numbers = range(len(snapshot.chunks))
     return [Transfer(snapshot, number).request(term, 0.3)._asdict() for number in numbers]
+
+
+def take_snapshot(raft: Raft) -> None:
+    """Makes a node take a snapshot now, however short its log is."""
+    assert isinstance(raft.node, InProcessNode)
+    raft.node.take_turn(list, raft.snapshotter.take())
 
 
 def role_of(raft: Raft) -> str:
@@ -179,6 +194,21 @@ class RaftCluster(BaseCluster[ReplicatedServer]):
             if self.folder:
                 (self.folder / f"{node_id}.raft").unlink()
         self.start(*node_ids)
+
+    def apply_slowly(self, node_id: str) -> None:
+        """Makes each command use up a time slice, so that the node applies only one in a turn.
+
+        Otherwise applying takes no virtual time, and `last_applied` keeps up with `commit_index`.
+        The effect ends when the node restarts.
+        """
+        server = self.servers[node_id]
+        execute = server.execute
+
+        def execute_slowly(index: int, command: str) -> None:
+            execute(index, command)
+            self.nodes[node_id].skew += 1.1 * TIME_SLICE
+
+        vars(server)["execute"] = execute_slowly
 
     def leader(self) -> str:
         """Returns the leader of the latest term, or "" if that term has no leader."""
