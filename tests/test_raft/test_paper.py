@@ -843,6 +843,14 @@ def test_7_a_slow_follower_finishes_its_snapshot_while_the_leader_takes_others()
     assert (request["prev_log_index"], len(request["entries"])) == (3, 3)
 
 
+def test_7_a_follower_that_is_catching_up_after_a_snapshot_needs_no_second_one() -> None:
+    node = leader_sending_a_snapshot()
+    node.reply("n2", done=True)
+    for _ in range(3):
+        write_and_compact(node)
+    assert next_request(node, "n2")["prev_log_index"] == 3
+
+
 def test_7_the_leader_sends_the_chunk_that_the_follower_asks_for() -> None:
     """A follower that restarts during a transfer asks for the first chunk again."""
     node = leader_sending_a_snapshot()

@@ -493,4 +493,5 @@ def test_5_a_snapshot_in_the_turn_that_ends_recovery_is_stored(tmp_path: Path) -
     node.start("n1")
     node.advance(0.1)
     assert node.values() == [7]
+    assert node.raft.log.snapshot.chunks == tuple(body["chunk"] for body in snapshot)
     assert (tmp_path / "n1.damaged-1/n1.raft").read_text() == "damaged"

@@ -192,6 +192,16 @@ def test_an_abandoned_snapshot_leaves_no_trace_in_one_that_the_node_takes(tmp_pa
     assert contents(node) == {"k1": 1}
 
 
+def test_a_file_that_ends_within_its_snapshot_is_damaged(tmp_path: Path) -> None:
+    node = Single("n1", folder=tmp_path)
+    for chunk in chunks(2, 1, {"k0": 3}):
+        node.hear("n0", "install_snapshot", **chunk)
+    node.kill("n1")
+    (tmp_path / "n1.raft.new").rename(tmp_path / "n1.raft")  # its checksums are correct
+    node.start("n1")
+    assert node.hear("n0", "probe")["is_damaged"]
+
+
 @pytest.mark.parametrize("operation", ["os.pwrite", "raft.sync", "os.rename"])
 def test_a_disk_error_while_installing_a_snapshot_stops_the_node(
     operation: str, tmp_path: Path
