@@ -22,6 +22,7 @@ from tools.cluster import (
     WRITE_OK,
     RaftCluster,
     Single,
+    chunks_of,
     close_files,
     command,
     take_snapshot,
@@ -302,17 +303,34 @@ def test_a_retry_is_safe_at_a_node_that_has_committed_the_write_but_not_applied_
     assert cluster.values() == [9, 9, 9] and reply["code"] == 0
 
 
-@pytest.fixture(params=["kept running", "applied slowly", "restarted from a snapshot"])
+@pytest.fixture(params=["applied slowly", "took a snapshot", "installed a snapshot"])
 def after_eviction(
-    request: pytest.FixtureRequest, three_cached_replies: None, tmp_path: Path
+    request: pytest.FixtureRequest,
+    three_cached_replies: None,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> Single:
-    """A leader that has applied six `write_entries`, and has evicted the first three replies."""
+    """A leader that has applied six `write_entries`, and has evicted the first three replies.
+
+    If it has a snapshot, it has restarted from that, with one reply in each chunk.
+    """
+    monkeypatch.setattr(raft, "CHUNK_SIZE", 1)
     node = Single(folder=tmp_path)
+    six_writes = {"term": 1, "entries": write_entries(1, 1, 1, 1, 1, 1), "leader_commit": 6}
     if request.param == "applied slowly":
         node.apply_slowly("n0")
-    node.hear("n1", "append_entries", term=1, entries=write_entries(*6 * [1]), leader_commit=6)
-    if request.param == "restarted from a snapshot":
+        node.hear("n1", "append_entries", **six_writes)
+    elif request.param == "took a snapshot":
+        node.hear("n1", "append_entries", **six_writes)
         take_snapshot(node.raft)
+        node.start("n0")
+    else:
+        peer = Single("n2")
+        peer.hear("n1", "append_entries", **six_writes)
+        take_snapshot(peer.raft)
+        for chunk in chunks_of(peer.raft.log.snapshot):
+            node.hear("n1", "install_snapshot", **chunk)
+        node.advance(0.1)
         node.start("n0")
     node.elect("n1")
     node.reply("n1")
@@ -320,7 +338,7 @@ def after_eviction(
 
 
 def forward_write(node: Single, value: int, checked_index: int) -> Body:
-    """Has n1 forward and acknowledge a write like those of `write_entries`. Returns its reply."""
+    """Commits a forwarded write, with the msg_id that `write_entries` uses. Returns its reply."""
     msg_id = 1000 + value
     node.hear("n1", "forward", commands=[command(write(value), msg_id, checked_index)])
     node.reply("n1")

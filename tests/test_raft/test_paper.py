@@ -885,6 +885,16 @@ def test_7_a_late_reply_to_an_earlier_transfer_does_not_affect_a_later_one(reply
     assert (request["last_included_index"], request["chunk_number"]) == (5, 1)
 
 
+def test_7_a_late_reply_to_a_chunk_does_not_count_for_a_follower_that_lost_its_log() -> None:
+    node = leader_sending_a_snapshot()
+    request = last_request(node, "n2")
+    node.hear("n2", "probe")
+    node.reply("n2", request, done=True)
+    node.reply("n2", next_request(node, "n2"), success=False, next_index=1)
+    node.reply("n2", success=False, next_index=1)
+    assert len(sent(node, "n2", "install_snapshot")) == 2
+
+
 def test_7_the_log_that_is_kept_for_a_slow_follower_is_bounded() -> None:
     node = leader_sending_a_snapshot()
     for _ in range(3 * MAX_SNAPSHOT_LAG):
@@ -915,6 +925,28 @@ def test_7_a_snapshot_has_the_position_of_the_last_applied_entry(tmp_path: Path)
     request = last_request(node, "n2")
     assert (request["last_included_term"], request["last_included_index"]) == (1, 1)
     assert request["term"] == 3
+
+
+@pytest.mark.usefixtures("short_logs")
+def test_7_entries_that_are_applied_while_a_snapshot_is_taken_are_not_in_it(tmp_path: Path) -> None:
+    node = Single("n1", folder=tmp_path)
+    node.apply_slowly("n1")
+    log = [Entry(1, command({"type": "txn", "txn": [["append", 1, n]]})) for n in range(10)]
+    node.hear("n0", "append_entries", term=1, entries=log, leader_commit=10)
+    node.until(lambda: node.raft.log.snapshot.last == (1, 1))
+
+    node.start("n1")
+    node.hear("n0", "append_entries", entries=log, leader_commit=10)
+    node.advance(TICK)
+    assert node.values() == [list(range(10))]
+
+
+def test_7_a_snapshot_replaces_uncommitted_entries_of_a_later_term() -> None:
+    node = Single("n1")
+    node.hear("n2", "append_entries", term=2, entries=entries(1, 2))
+    send_snapshot(node, "n0", 5, 1, term=3)
+    node.advance(TICK)
+    assert (node.raft.log.last, node.values()) == ((1, 5), [7])
 
 
 def test_7_a_snapshot_replaces_a_log_that_lacks_its_last_entry(tmp_path: Path) -> None:
@@ -1002,11 +1034,11 @@ def test_7_a_snapshot_can_be_the_first_message_of_a_term() -> None:
     assert (node.raft.log.last, node.values()) == ((2, 5), [7])
 
 
+@pytest.mark.usefixtures("one_key_per_chunk")
 def test_7_each_chunk_resets_the_election_timer() -> None:
     node = Single("n1")
-    first_chunk = chunks(5, 1, {1: 7})[0]
-    for _ in range(5):
-        node.hear("n0", "install_snapshot", **first_chunk | {"election_timeout": 1.0})
+    for chunk in chunks(5, 1, dict.fromkeys(range(5))):
+        node.hear("n0", "install_snapshot", **chunk | {"election_timeout": 1.0})
         node.advance(0.99)
     assert not sent(node, "n2", "request_vote")
 
@@ -1044,6 +1076,17 @@ def test_7_the_chunks_of_two_transfers_are_not_mixed(peer: str, term: int, index
     assert dict(node.server.state_machine.map) == {1: 7, 2: 8}
 
 
+@pytest.mark.usefixtures("one_key_per_chunk")
+def test_7_the_last_chunk_of_an_earlier_transfer_does_not_end_a_longer_one() -> None:
+    node = Single("n1")
+    earlier = chunks(5, 1, {1: 7})
+    later = chunks(6, 1, {1: 7, 2: 8})
+    for chunk in (*later[:-1], earlier[-1], later[-1]):
+        node.hear("n0", "install_snapshot", **chunk)
+    node.advance(TICK)
+    assert dict(node.server.state_machine.map) == {1: 7, 2: 8}
+
+
 def follower_installing_a_snapshot(folder: Path) -> Single:
     """Returns n1 with all chunks of n0's snapshot up to index 2. Each of 10 keys takes a turn."""
     node = Single("n1", folder=folder)
@@ -1066,7 +1109,9 @@ def test_7_a_snapshot_that_arrives_during_an_installation_is_installed_next(tmp_
         node.start("n1")
 
 
-def test_7_entries_that_arrive_between_two_transfers_are_kept(tmp_path: Path) -> None:
+def test_7_entries_that_overtake_an_installation_are_kept_if_another_transfer_begins(
+    tmp_path: Path,
+) -> None:
     node = follower_installing_a_snapshot(tmp_path)
     assert node.hear("n2", "append_entries", term=2, entries=entries(1, 1, 2))["success"]
     node.hear("n2", "install_snapshot", **chunks(5, 2, {1: 7})[0])
@@ -1076,7 +1121,7 @@ def test_7_entries_that_arrive_between_two_transfers_are_kept(tmp_path: Path) ->
 
 @pytest.mark.usefixtures("short_logs")
 def test_7_a_node_that_has_installed_a_snapshot_can_lead_and_take_its_own() -> None:
-    """It cannot keep entries for n2 back to its own first snapshot, because it never had them."""
+    """A leader keeps the entries that a follower lacks, but this one never had entries 2 to 5."""
     node = Single()
     node.hear("n1", "append_entries", term=1, entries=write_entries(1), leader_commit=1)
     node.until(lambda: node.raft.log.snapshot.last == (1, 1))
@@ -1113,6 +1158,23 @@ def test_8_a_batch_is_forwarded_to_the_next_leader_if_one_of_its_writes_is_unapp
     node.hear("n2", "append_entries", term=2)
     (first,) = sent(node, "n0", "forward")
     assert sent(node, "n2", "forward") == [first | {"term": 2}]
+
+
+def test_8_requests_are_forwarded_to_the_next_leader_once_a_snapshot_is_restored() -> None:
+    """The copy keeps its checked index, and the new write is checked against the snapshot."""
+    node = Single("n1")
+    node.hear("n0", "append_entries", term=1, entries=entries(1), leader_commit=1)
+    old_id = node.request("n1", write("old"))
+    send_snapshot(node, "n0", 5, 1)
+    node.until(lambda: node.raft.log.base == 5)
+    node.hear("n2", "append_entries", term=2)
+    new_id = node.request("n1", write("new"))
+    node.advance(TICK)
+    (forward,) = sent(node, "n2", "forward")
+    assert forward["commands"] == [
+        command(write("old"), old_id, checked_index=1),
+        command(write("new"), new_id, checked_index=5),
+    ]
 
 
 def test_8_a_request_that_was_never_forwarded_fails_definitely() -> None:
@@ -1359,7 +1421,7 @@ def test_6_4_a_read_sees_a_write_that_only_followers_have_applied(node_id: str, 
     assert cluster.ask(node_id, READ)["value"] == "new"
 
 
-def test_6_4_each_read_waits_for_the_entries_that_were_committed_when_it_arrived() -> None:
+def test_6_4_each_read_waits_for_exactly_the_entries_committed_when_it_arrived() -> None:
     node = leader()
     node.apply_slowly("n0")
     reads = {}  # the msg_ids, by the last value that was committed before them

@@ -173,6 +173,13 @@ def test_3_a_majority_of_replies_does_not_end_a_round() -> None:
     assert node.server.raft
 
 
+def test_3_the_peers_may_reply_in_another_order_in_each_round() -> None:
+    node = blank()
+    for number in (0, 2, 2, 0):
+        node.reply(f"n{number}", term=3, process_id=number)
+    assert node.server.raft
+
+
 def test_3_a_peer_that_restarts_costs_another_round() -> None:
     node, restarted = blank(), {"term": 3, "process_id": 2}
     finish_round(node)

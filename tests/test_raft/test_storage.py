@@ -72,6 +72,18 @@ def test_a_restarted_node_keeps_its_vote(tmp_path: Path) -> None:
     assert hear(node, "n2", vote(5))["vote_granted"]
 
 
+@pytest.mark.parametrize("turns", range(4))
+def test_a_vote_is_stored_at_each_step_of_installing_a_snapshot(turns: int, tmp_path: Path) -> None:
+    node = Single("n1", folder=tmp_path)
+    for chunk in chunks(2, 1, {"k0": 3}):
+        node.hear("n0", "install_snapshot", **chunk)
+    for _ in range(turns):
+        node.nodes["n1"].run()
+    assert hear(node, "n2", vote(5))["vote_granted"]
+    node.start("n1")
+    assert not hear(node, "n0", vote(5))["vote_granted"]
+
+
 def test_a_snapshot_replaces_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that restarts from the snapshot has both the map and the cached replies."""
     monkeypatch.setattr(raft, "SNAPSHOT_THRESHOLD", 1000)
@@ -110,7 +122,7 @@ def restarted(
     return node
 
 
-def test_a_restarted_node_has_every_chunk_of_its_snapshot(restarted: Single) -> None:
+def test_a_restarted_node_has_every_key_of_its_snapshot(restarted: Single) -> None:
     restarted.advance(0.1)
     assert contents(restarted) == {"k1": 1, "k2": 2, "k0": 3}
 

@@ -56,9 +56,12 @@ def entries(*terms: int) -> list[Entry]:
 
 
 def write_entries(*terms: int) -> list[Entry]:
-    """Returns a log with these terms. Entry i writes i to key 1, and has the msg_id 1000 + i."""
+    """Returns a log with these terms. Entry i writes i to key 1, and has the msg_id 1000 + i.
+
+    Each write was forwarded before the previous one was applied, so its checked index lags.
+    """
     return [
-        Entry(term, command(write(index), msg_id=1000 + index, checked_index=index - 1))
+        Entry(term, command(write(index), msg_id=1000 + index, checked_index=max(0, index - 2)))
         for index, term in enumerate(terms, start=1)
     ]
 
@@ -72,7 +75,12 @@ def chunks(index: int, term: int, items: dict[Any, Any]) -> list[Body]:
     """Returns the install_snapshot fields for each chunk of a snapshot that holds `items`."""
     server = ReplicatedServer(Node())
     server.state_machine = Map(items)
-    snapshot = Snapshot(Position(term, index), tuple(server.snapshot()))
+    return chunks_of(Snapshot(Position(term, index), tuple(server.snapshot())))
+
+
+def chunks_of(snapshot: Snapshot) -> list[Body]:
+    """Returns the install_snapshot fields for each chunk, in the term of the snapshot's end."""
+    term = snapshot.last.term
     numbers = range(len(snapshot.chunks))
     return [Transfer(snapshot, number).request(term, 0.3)._asdict() for number in numbers]
 
