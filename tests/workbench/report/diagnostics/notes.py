@@ -245,7 +245,7 @@ TEMPLATES: dict[Code, Template] = {
             "no-newline": case(
                 "at that time, the node's output on stdout did not end in a newline",
                 "End each message with a newline. If the node already does, it may have been in "
-                "the middle of a message, and then the cause is elsewhere.",
+                "the middle of writing one, and then the cause is elsewhere.",
                 "{output}",
             ),
             "closed": case(
