@@ -903,7 +903,7 @@ def test_7_the_log_that_is_kept_for_a_slow_follower_is_bounded() -> None:
     assert len(terms(node.raft)) == MAX_SNAPSHOT_LAG  # one entry for each snapshot
 
 
-def test_7_a_snapshot_ends_with_the_last_committed_entry() -> None:
+def test_7_a_snapshot_has_no_uncommitted_entry() -> None:
     node = Single()
     node.hear("n1", "append_entries", term=1, entries=10 * entries(1), leader_commit=10)
     node.elect("n1")  # appends an uncommitted no-op in term 2
