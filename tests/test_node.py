@@ -173,6 +173,17 @@ def test_an_error_is_logged_if_the_request_expects_no_reply() -> None:
     assert node.log_lines == ["error 10: n1 has no handler for 'gosip'"]
 
 
+def test_on_is_also_a_decorator() -> None:
+    world, node = make_world()
+
+    @node.on("hello")
+    def hello(msg: Message) -> None:
+        node.reply(msg, {"type": "hello_ok"})
+
+    assert world.call("n1", {"type": "hello"}) == {"type": "hello_ok"}
+    assert hello.__name__ == "hello"
+
+
 def test_an_invalid_handler_gives_a_helpful_error() -> None:
     _, node = make_world()
 
@@ -533,6 +544,35 @@ def test_an_rpc_ignores_replies_from_other_nodes_or_to_an_earlier_incarnation() 
     assert replies == [("n2", now)]
 
 
+@pytest.mark.parametrize(
+    ("dests", "expected"), [(None, ["n2", "n3"]), (["n3", "n1"], ["n3", "n1"]), ([], [])]
+)
+def test_broadcast_sends_to_the_given_nodes_or_else_to_all_peers(
+    dests: list[str] | None, expected: list[str]
+) -> None:
+    world, node = make_world("n2", "n3")
+    body = {"type": "ping"}
+    node.take_turn(node.broadcast, body, dests)
+    assert list(world.mail) == [{"src": "n1", "dest": dest, "body": body} for dest in expected]
+
+
+def test_sync_rpc_raises_an_error_reply() -> None:
+    world, node = make_world("n2")
+    world.nodes["n2"].on("refuse", fail(RPCError.abort("no")))
+    errors: list[tuple[int, str]] = []
+
+    @node.on("ask", blocking=True)
+    def ask(msg: Message) -> None:
+        try:
+            node.sync_rpc("n2", {"type": "refuse"})
+        except RPCError as error:
+            errors.append((error.code, error.text))
+
+    world.request("n1", {"type": "ask"})
+    world.advance(0)
+    assert errors == [(14, "no")]
+
+
 def test_brpc_reaches_all_peers_and_survives_a_failing_callback() -> None:
     world, node = make_world("n2", "n3")
     senders: list[str] = []
@@ -551,7 +591,7 @@ def test_an_rpc_that_cannot_be_sent_leaves_nothing_behind() -> None:
     assert not node._callbacks and not node._timers and not node._deferred
 
 
-# Running as a subprocess
+# Running as a subprocess, with the real lock, clock, random generator and message ids
 
 
 class NodeProcess:
@@ -639,6 +679,88 @@ def test_a_burst_is_sent_in_one_write_and_the_final_newline_is_optional() -> Non
         child.send(long, line(type="x", msg_id=8), end=b"")
         status, out, stderr = child.close()
         assert (status, out.count(b"\n"), stderr) == (0, 2, "")
+
+
+def test_a_character_may_be_split_between_two_reads() -> None:
+    request = '{"src":"c1","body":{"type":"x","msg_id":3,"text":"é"}}'.encode()
+    middle = request.index("é".encode()) + 1
+    with running("node.on('x', lambda msg: node.reply(msg, msg['body']))") as child:
+        child.send(line(type="x", msg_id=2), request[:middle], end=b"")
+        assert child.body()["in_reply_to"] == 2  # so the node has read all of that write
+        child.send(request[middle:])
+        assert child.body()["text"] == "é"
+
+
+def test_message_ids_and_random_numbers_differ_between_two_starts() -> None:
+    """Otherwise an old reply could match a new request, and candidates would time out together."""
+
+    def first_request() -> Body:
+        handler = "lambda msg: node.rpc('n2', {'number': node.random.random()}, print)"
+        with running(f"node.on('x', {handler})") as child:
+            child.send(line(type="x"))
+            return child.body()
+
+    first = first_request()
+    second = first_request()
+    assert first["number"] != second["number"]
+    assert abs(first["msg_id"] - second["msg_id"]) > 1_000  # so the next ids differ too
+
+
+def test_a_turn_holds_the_lock_until_its_output_is_written() -> None:
+    program = """
+import threading
+
+def require_lock():
+    threading.Condition(node.lock).notify()  # raises unless this thread holds the lock
+
+def write_with_lock(descriptor, data, write=os.write):
+    require_lock()
+    return write(descriptor, data)
+
+def reply(msg):
+    require_lock()
+    node.reply(msg, {})
+
+os.write = write_with_lock
+node.on_drained(require_lock)
+node.on("on_main_thread", reply)
+node.on("on_timer_thread", lambda msg: node.after(0, lambda: reply(msg)))
+"""
+    with running(program) as child:
+        for type in "on_main_thread", "on_timer_thread":
+            child.send(line(type=type, msg_id=2))
+            assert child.body() == {"in_reply_to": 2}
+
+
+def test_timers_ignore_the_wall_clock() -> None:
+    program = """
+import time
+
+@node.on("x")
+def set_timers(msg):
+    node.after(1000, lambda: node.reply(msg, {"type": "late"}))
+    in_an_hour = time.time() + 3600
+    time.time = lambda: in_an_hour
+    node.after(0, lambda: node.reply(msg, {"type": "early"}))
+"""
+    with running(program) as child:
+        child.send(line(type="x", msg_id=2))
+        assert child.body()["type"] == "early"
+
+
+def test_the_timer_thread_sleeps_until_a_timer_is_due() -> None:
+    """The thread reads the clock each time it wakes, which a busy machine makes no more often."""
+    program = """
+from unittest.mock import Mock
+
+@node.on("x")
+def count_clock_readings(msg):
+    node.now = Mock(wraps=node.now)
+    node.after(0.2, lambda: node.reply(msg, {"readings": node.now.call_count}))
+"""
+    with running(program) as child:
+        child.send(line(type="x", msg_id=2))
+        assert child.body()["readings"] < 10
 
 
 def test_a_new_timer_wakes_an_idle_node() -> None:
