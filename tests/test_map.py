@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import tracemalloc
 from random import Random
 from typing import Any
@@ -61,6 +62,43 @@ def test_a_cas_writes_only_if_the_value_matches(Map: Any) -> None:
     text = "expected 4, but had 2"
     assert old.apply(cas(1, 4, 3)) == (old, {"type": "error", "code": 22, "text": text})
     assert old.apply(cas(7, 2, 3)) == (old, NOT_FOUND)
+
+
+# As JSON, these all differ. But Python takes most of them for false, and some for equal.
+CONFUSABLE_VALUES: list[Any] = [None, False, 0, 1, True, "", [], {}]
+
+
+def value_as_json(state: Map, key: Any) -> str:
+    _, reply = state.apply(read(key))
+    return json.dumps(reply["value"])
+
+
+@pytest.mark.parametrize("value", CONFUSABLE_VALUES, ids=json.dumps)
+def test_a_write_stores_its_value_whatever_the_key_held(value: Any) -> None:
+    for old in Map(), *(Map({1: stored}) for stored in CONFUSABLE_VALUES):
+        new, reply = old.apply(write(1, value))
+        assert reply == {"type": "write_ok"}
+        assert value_as_json(new, 1) == json.dumps(value), old
+
+
+@pytest.mark.parametrize("stored", CONFUSABLE_VALUES, ids=json.dumps)
+def test_a_cas_stores_its_value_whatever_the_key_held(stored: Any) -> None:
+    for value in CONFUSABLE_VALUES:
+        new, reply = Map({1: stored}).apply(cas(1, stored, value))
+        assert reply == {"type": "cas_ok"}
+        assert value_as_json(new, 1) == json.dumps(value)
+
+
+@pytest.mark.parametrize("expected", CONFUSABLE_VALUES, ids=json.dumps)
+def test_a_cas_fails_on_any_other_value_and_on_a_missing_key(expected: Any) -> None:
+    other_values = [value for value in CONFUSABLE_VALUES if value is not expected]
+    for stored in other_values:
+        new, reply = Map({1: stored}).apply(cas(1, expected, 7))
+        assert reply.get("code") == 22, stored
+        assert value_as_json(new, 1) == json.dumps(stored)
+
+    empty = Map()
+    assert empty.apply(cas(1, expected, 7)) == (empty, NOT_FOUND)
 
 
 @pytest.mark.parametrize(
