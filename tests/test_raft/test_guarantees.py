@@ -396,6 +396,17 @@ def test_retries_and_pipelining_are_safe_in_a_reused_data_dir(tmp_path: Path) ->
     assert cluster.ask("n0", READ)["value"] == "new" and not cluster.inbox
 
 
+@pytest.mark.parametrize(
+    "value",
+    [{"a": 1, "b": [{"c": 2, "d": 3}]}, {"b": [{"d": 3, "c": 2}], "a": 1}],
+    ids=["sorted", "reversed"],
+)
+def test_a_request_has_a_fixed_digest_whatever_the_order_of_its_fields(value: Body) -> None:
+    """Files hold digests, so a retry must have the same one after a restart or an upgrade."""
+    request = raft.parse_request({"src": "c1", "body": {**write(value, key="é"), "msg_id": 7}})
+    assert request.digest == "683300d71eb2bf8b63b7168f"
+
+
 # Values compare as JSON
 
 

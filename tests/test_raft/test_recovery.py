@@ -479,6 +479,17 @@ def test_5_the_node_has_caught_up_at_once_if_the_cluster_has_no_entries(term: in
     assert node.log_of("n1").count(CAUGHT_UP) == 1
 
 
+def test_5_a_log_that_is_shorter_than_the_floor_has_caught_up_if_it_has_a_later_term() -> None:
+    """Only n0 has the entries up to the floor. n2 wins without them, and may never append more."""
+    node = blank(5)
+    for _ in range(2):
+        finish_round(node, n0={"term": 3, "position": [3, 2]})
+    assert CAUGHT_UP not in node.log_of("n1")
+    node.hear("n2", "append_entries", term=4, entries=entries(4))
+    assert CAUGHT_UP in node.log_of("n1")
+    assert node.hear("n3", "probe")["position"] == [4, 1]
+
+
 def test_5_the_floor_does_not_return_if_the_log_is_truncated_later(tmp_path: Path) -> None:
     node = recovered(tmp_path)
     node.hear("n0", "append_entries", term=4, entries=entries(3, 3))
