@@ -94,6 +94,14 @@ def a_term_has_at_most_one_leader(turn: Turn, record: Record) -> None:
     assert len(leaders) <= 1, f"{sorted(leaders)} have all led term {turn.raft.term}"
 
 
+def a_node_commits_only_what_it_has(turn: Turn, record: Record) -> None:
+    """The commit index is never beyond the end of the log (figure 2)."""
+    raft = turn.raft
+    assert raft.commit_index <= raft.log.last_index, (
+        f"{turn.node_id} committed index {raft.commit_index}, but its log ends at {raft.log.last}"
+    )
+
+
 def a_follower_has_what_match_index_says(turn: Turn, record: Record) -> None:
     """A follower has its leader's entries up to match_index (section 5.3)."""
     for leader_id, leader in turn.rafts.items():
@@ -179,6 +187,7 @@ TURN_INVARIANTS = [
     a_vote_goes_to_an_up_to_date_log,
     a_leader_was_elected_by_a_majority,
     a_term_has_at_most_one_leader,
+    a_node_commits_only_what_it_has,
     a_follower_has_what_match_index_says,
     a_majority_has_the_committed_entries,
     an_old_entry_is_not_committed_by_counting,
@@ -199,7 +208,7 @@ def a_reply_agrees_with_the_model(reply: Reply, record: Record) -> None:
     expected = record.model.allowed_results(reply.request, request)
     assert reply.result in expected, (
         f"{reply.node_id} answered {reply.request}, {request.op}, with {reply.result}, "
-        f"but the model allows only {sorted(expected)}"
+        f"but the model allows only {expected}"
     )
 
 
@@ -275,7 +284,7 @@ class Result(NamedTuple):
     """The body of a reply, without the text of an error."""
 
     type: str
-    value: str = "null"  # as JSON
+    value: str | None = None  # as JSON
     code: int | None = None
 
 
@@ -314,12 +323,12 @@ class Model:
         self.entries.append(entry)
         self.states.append(state)
 
-    def allowed_results(self, id: RequestId, request: Request) -> set[Result]:
+    def allowed_results(self, id: RequestId, request: Request) -> list[Result]:
         """A read or a failed cas needs no entry, and may see any state since it began."""
         if id in self.results and request.op["type"] != "read":
-            return {self.results[id]}
+            return [self.results[id]]
         results = [apply(state, request.op)[1] for state in self.versions[request.version :]]
-        return {result for result in results if result.type in ("read_ok", "error")}
+        return [result for result in dict.fromkeys(results) if result.type in ("read_ok", "error")]
 
 
 def request_ids(entry: Entry) -> list[RequestId]:
@@ -351,7 +360,7 @@ class Reply(NamedTuple):
 
 
 class Envelope(NamedTuple):
-    """A message to a node."""
+    """A message, and when it was sent."""
 
     message: Message
     sent_in: int  # the number of the turn
@@ -484,7 +493,8 @@ class Record:
         self.on_vote(node_id, raft.term, raft.voted_for)
         if isinstance(raft.role, Leader):
             self.leaders[raft.term].add(node_id)
-        for index in range(self.model.last.log_index + 1, raft.commit_index + 1):
+        last_committed = min(raft.commit_index, raft.log.last_index)  # a bug could exceed the log
+        for index in range(self.model.last.log_index + 1, last_committed + 1):
             self.model.commit(raft.log[index], self.requests)
 
     def on_file_lost(self, node_id: str, highest_term: int) -> None:
@@ -577,7 +587,9 @@ class CheckedCluster(RaftCluster):
             self.record.on_sent_to_peer(message)
             self.route(Envelope(message, self.turn_number))
         elif body["type"] != "init_ok":
-            result = Result(body["type"], to_json(body.get("value")), body.get("code"))
+            self.trace.append(Envelope(message, self.turn_number))
+            value = to_json(body["value"]) if "value" in body else None
+            result = Result(body["type"], value, body.get("code"))
             self.replies.append(Reply(node.node_id, RequestId(dest, body["in_reply_to"]), result))
 
     def route(self, envelope: Envelope) -> None:
@@ -598,9 +610,13 @@ class CheckedCluster(RaftCluster):
     def in_flight_to(self, node_id: str) -> list[Envelope]:
         return [envelope for envelope in self.in_flight if envelope.dest == node_id]
 
-    def remove(self, envelope: Envelope) -> None:
-        self.trace.append(f"dropped or delayed: {envelope}")
+    def remove(self, envelope: Envelope, reason: str) -> None:
+        self.trace.append(f"{reason}: {envelope}")
         self.in_flight.remove(envelope)
+
+    def duplicate(self, envelope: Envelope) -> None:
+        self.trace.append(f"duplicated: {envelope}")
+        self.in_flight.append(envelope)
 
     def deliver_batch(self, batch: list[Envelope]) -> None:
         for envelope in batch:
@@ -618,9 +634,15 @@ class CheckedCluster(RaftCluster):
         self.nodes[node_id].skew += seconds
         self.take_turn(node_id)
 
-    def run_normally(self, seconds: float, until: Callable[[], bool] = lambda: False) -> None:
+    def run_for(self, seconds: float) -> None:
         end = self.time + seconds
-        while self.time < end and not until():
+        while self.time < end:
+            self.run_one_interval()
+
+    def run_until(self, condition: Callable[[], bool]) -> None:
+        """Gives up after the time for several slow elections, and the turns to apply a long log."""
+        end = self.time + 10 * raft_module.MAX_TIMEOUT + 300 * raft_module.MIN_TIMEOUT
+        while self.time < end and not condition():
             self.run_one_interval()
 
     def run_one_interval(self) -> None:
@@ -808,24 +830,25 @@ class Schedule:
         """Cuts off the largest minority, for longer than MAX_TIMEOUT."""
         ids = self.cluster.ids
         self.cluster.partition(self.rng.sample(ids, (len(ids) - 1) // 2))
-        self.cluster.run_normally(1.1 * raft_module.MAX_TIMEOUT)
+        self.cluster.run_for(1.1 * raft_module.MAX_TIMEOUT)
         self.send_requests()
 
     def drop(self) -> None:
         if self.cluster.in_flight:
-            self.cluster.remove(self.any_message())
+            self.cluster.remove(self.any_message(), "dropped")
 
     def duplicate(self) -> None:
         if self.cluster.in_flight:
-            self.cluster.route(self.any_message())
+            self.cluster.duplicate(self.any_message())
 
     def delay(self) -> None:
         """Sets a message or a copy of it aside, often for several terms."""
         if self.cluster.in_flight:
             envelope = self.any_message()
-            self.delayed.append(envelope)
             if self.chance(0.5):
-                self.cluster.remove(envelope)
+                self.cluster.duplicate(envelope)
+            self.cluster.remove(envelope, "delayed")
+            self.delayed.append(envelope)
 
     def deliver_late(self) -> None:
         if self.delayed:
@@ -859,7 +882,7 @@ class Schedule:
         self.settle()
 
     def settle(self) -> None:
-        self.cluster.run_normally(10 * raft_module.MAX_TIMEOUT, until=self.cluster.is_settled)
+        self.cluster.run_until(self.cluster.is_settled)
         check([all_nodes_catch_up], self.cluster)
 
     def ask_every_node(self) -> None:
@@ -869,9 +892,7 @@ class Schedule:
             for op in READ, write(1):
                 # These clients are new, so their requests have equal msg_ids.
                 cluster.submit(node_id, [self.new_request("c3", op), self.new_request("c4", op)])
-        cluster.run_normally(
-            raft_module.MAX_TIMEOUT, until=lambda: not record.unanswered_since(first_turn)
-        )
+        cluster.run_until(lambda: not record.unanswered_since(first_turn))
         check([every_new_request_is_answered], first_turn, record)
 
 
