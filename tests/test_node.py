@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -748,19 +749,29 @@ def set_timers(msg):
         assert child.body()["type"] == "early"
 
 
-def test_the_timer_thread_sleeps_until_a_timer_is_due() -> None:
-    """The thread reads the clock each time it wakes, which a busy machine makes no more often."""
+def test_the_clock_does_not_show_the_date() -> None:
+    """The test above moves only time.time(), but there are other ways to read the wall clock."""
+    one_day = 86_400
+    assert abs(Node().now() - time.time()) > one_day
+
+
+@pytest.mark.parametrize("timers", ["", "node.every(1000, list)"], ids=["no timer", "a late timer"])
+def test_an_idle_timer_thread_sleeps(timers: str) -> None:
+    """The thread reads the clock whenever it wakes. A busy machine cannot add to that count."""
     program = """
+import time
 from unittest.mock import Mock
 
-@node.on("x")
+@node.on("x", blocking=True)
 def count_clock_readings(msg):
     node.now = Mock(wraps=node.now)
-    node.after(0.2, lambda: node.reply(msg, {"readings": node.now.call_count}))
+    node.after(0, list)  # wakes the thread, which must then go back to sleep
+    time.sleep(0.2)
+    node.reply(msg, {"readings": node.now.call_count})
 """
-    with running(program) as child:
+    with running(program + timers) as child:
         child.send(line(type="x", msg_id=2))
-        assert child.body()["readings"] < 10
+        assert child.body()["readings"] < 20
 
 
 def test_a_new_timer_wakes_an_idle_node() -> None:
