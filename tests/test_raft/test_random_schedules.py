@@ -102,6 +102,12 @@ def a_node_commits_only_what_it_has(turn: Turn, record: Record) -> None:
     )
 
 
+def the_commit_index_never_decreases(turn: Turn, record: Record) -> None:
+    """Only a restart makes a node forget that an entry is committed (figure 2)."""
+    before, after = turn.start.commit_index, turn.raft.commit_index
+    assert after >= before, f"{turn.node_id} lowered its commit index from {before} to {after}"
+
+
 def a_follower_has_what_match_index_says(turn: Turn, record: Record) -> None:
     """A follower has its leader's entries up to match_index (section 5.3)."""
     for leader_id, leader in turn.rafts.items():
@@ -188,6 +194,7 @@ TURN_INVARIANTS = [
     a_leader_was_elected_by_a_majority,
     a_term_has_at_most_one_leader,
     a_node_commits_only_what_it_has,
+    the_commit_index_never_decreases,
     a_follower_has_what_match_index_says,
     a_majority_has_the_committed_entries,
     an_old_entry_is_not_committed_by_counting,
@@ -385,7 +392,14 @@ class TurnStart(NamedTuple):
     """What the invariants need to know of a node just before its turn."""
 
     term: int = 0
+    commit_index: int = 0
     voting_position: Position = LOG_START
+
+
+def start_of_turn(raft: Raft | None) -> TurnStart:
+    if not raft:
+        return TurnStart()
+    return TurnStart(raft.term, raft.commit_index, voting_position(raft))
 
 
 class Turn(NamedTuple):
@@ -541,8 +555,7 @@ class CheckedCluster(RaftCluster):
     def take_turn(self, node_id: str, envelopes: Sequence[Envelope] = ()) -> None:
         """Has a node handle these messages, or its timers if there are none."""
         node = self.nodes[node_id]
-        raft = self.servers[node_id].raft
-        start = TurnStart(raft.term, voting_position(raft)) if raft else TurnStart()
+        start = start_of_turn(self.servers[node_id].raft)
         self.trace += envelopes
         self.record.on_turn_start(envelopes)
 
