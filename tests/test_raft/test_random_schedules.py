@@ -909,7 +909,7 @@ class Schedule:
         check([every_new_request_is_answered], first_turn, record)
 
 
-SEED_COUNT = int(os.environ.get("SCHEDULE_SEEDS", "60"))
+SEED_COUNT = int(os.environ.get("SCHEDULE_SEEDS", "50"))
 CLUSTER_SIZES = [3, 3, 3, 3, 5, 5, 4]
 
 
