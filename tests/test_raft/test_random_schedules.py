@@ -256,6 +256,14 @@ def a_restart_keeps_the_log(node_id: str, old: Raft, new: Raft) -> None:
 
 RESTART_INVARIANTS = [a_restart_keeps_the_hard_state, a_restart_keeps_the_log]
 
+# After many deliveries, during which no time has passed
+
+
+def an_exchange_of_messages_ends(in_flight: list[Envelope]) -> None:
+    """Replies lead to progress. For example, a leader goes back after a rejection (section 5.3)."""
+    assert not in_flight, f"after {MAX_EXCHANGE_LENGTH} turns, it goes on with {in_flight[0]}"
+
+
 # Some time after the faults have ended
 
 
@@ -522,6 +530,7 @@ class Record:
 
 HOUR = 3600  # seconds between the clocks of two nodes
 TRACE_LENGTH = 30  # how many of the last events a failure shows
+MAX_EXCHANGE_LENGTH = 5000  # turns; a follower that is far behind needs a few hundred
 
 
 def check(invariants: Iterable[Callable[..., None]], *arguments: object) -> None:
@@ -665,8 +674,10 @@ class CheckedCluster(RaftCluster):
         self.time += interval
         for node_id in self.ids:
             self.take_turn(node_id)
-        while self.in_flight:
+        last_turn = self.turn_number + MAX_EXCHANGE_LENGTH
+        while self.in_flight and self.turn_number < last_turn:
             self.deliver_batch(self.in_flight_to(self.in_flight[0].dest))
+        check([an_exchange_of_messages_ends], self.in_flight)
 
     # The nodes
 
