@@ -256,7 +256,12 @@ def a_restart_keeps_the_log(node_id: str, old: Raft, new: Raft) -> None:
 
 RESTART_INVARIANTS = [a_restart_keeps_the_hard_state, a_restart_keeps_the_log]
 
-# After many deliveries, during which no time has passed
+# While messages are delivered. Without these, some bugs would make the test run forever.
+
+
+def messages_do_not_multiply(node_id: str, count: int) -> None:
+    """Nodes resend at a limited rate, so the network never holds a flood of messages."""
+    assert count <= MAX_UNDELIVERED, f"{count} messages are undelivered after a turn of {node_id}"
 
 
 def an_exchange_of_messages_ends(in_flight: list[Envelope]) -> None:
@@ -328,10 +333,10 @@ class Model:
         self.last = LOG_START  # the position of the last entry
 
     def commit(self, entry: Entry, requests: dict[RequestId, Request]) -> None:
-        """Applies the entry's requests once, and as their clients sent them."""
+        """Applies the entry's requests once, and only as their clients sent them."""
         state = self.states[-1]
         for id in request_ids(entry):
-            if id not in self.results:
+            if id in requests and id not in self.results:
                 state, self.results[id] = apply(state, requests[id].op)
                 self.versions.append(state)
         self.last = Position(entry.term, len(self.entries))
@@ -531,6 +536,7 @@ class Record:
 HOUR = 3600  # seconds between the clocks of two nodes
 TRACE_LENGTH = 30  # how many of the last events a failure shows
 MAX_EXCHANGE_LENGTH = 5000  # turns; a follower that is far behind needs a few hundred
+MAX_UNDELIVERED = 10_000  # messages; a long partition holds back far fewer
 
 
 def check(invariants: Iterable[Callable[..., None]], *arguments: object) -> None:
@@ -578,6 +584,7 @@ class CheckedCluster(RaftCluster):
 
         self.check_node(node_id, start)
         self.check_replies()
+        check([messages_do_not_multiply], node_id, len(self.in_flight) + len(self.held))
 
     def check_node(self, node_id: str, start: TurnStart) -> None:
         server = self.servers[node_id]
