@@ -536,7 +536,8 @@ class Record:
 HOUR = 3600  # seconds between the clocks of two nodes
 TRACE_LENGTH = 30  # how many of the last events a failure shows
 MAX_EXCHANGE_LENGTH = 5000  # turns; a follower that is far behind needs a few hundred
-MAX_UNDELIVERED = 10_000  # messages; a long partition holds back far fewer
+# In messages. A long partition holds back the heartbeats of a whole MAX_TIMEOUT.
+MAX_UNDELIVERED = max(10_000, 100 * raft_module.MAX_TIMEOUT / raft_module.MIN_TIMEOUT)
 
 
 def check(invariants: Iterable[Callable[..., None]], *arguments: object) -> None:
